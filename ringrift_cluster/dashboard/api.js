@@ -19,34 +19,37 @@ export const token = {
   set: (value) => (value ? sessionStorage.setItem(TOKEN_STORAGE_KEY, value) : sessionStorage.removeItem(TOKEN_STORAGE_KEY)),
 };
 
-async function request(path, options = {}) {
+/** Send a request, and return the result of `readBody`. The time limit also applies to the body. */
+async function request(path, readBody, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
   const signal = options.signal ?? AbortSignal.timeout(15_000);
-  const response = await fetch(path, { ...options, headers, cache: "no-store", signal }).catch(() => {
+  const failWithoutResponse = () => {
     throw new ApiError(0, signal.aborted ? "timeout" : "disconnected", `the node at ${location.host} did not respond`);
-  });
-  if (response.ok) return response;
+  };
+  const response = await fetch(path, { ...options, headers, cache: "no-store", signal }).catch(failWithoutResponse);
+  if (response.ok) return readBody(response).catch((error) => (signal.aborted ? failWithoutResponse() : Promise.reject(error)));
   const problem = await response.json().catch(() => ({}));
   throw new ApiError(response.status, problem.code ?? "", problem.detail ?? `the node or a proxy responded with HTTP status ${response.status}`);
 }
 
-export const read = async (path) => (await request(path)).json();
-export const readText = async (path) => (await request(path, { headers: { accept: "text/plain" } })).text();
+export const read = (path) => request(path, (response) => response.json());
+export const readText = (path, headers = { accept: "text/plain" }) => request(path, (response) => response.text(), { headers });
 /** Download a file as a blob. The timeout is one hour because files can be large. */
-export const readFile = async (path) => (await request(path, { signal: AbortSignal.timeout(3_600_000) })).blob();
+export const readFile = (path) => request(path, (response) => response.blob(), { signal: AbortSignal.timeout(3_600_000) });
 export const readLines = async (path, headers = {}) => {
-  const text = await (await request(path, { headers: { accept: "application/x-ndjson", ...headers } })).text();
+  const text = await readText(path, { accept: "application/x-ndjson", ...headers });
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 };
 
 let lastWriteIndex = 0;
 
-export async function post(path, body) {
-  const response = await request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } });
+function readWriteResponse(response) {
   lastWriteIndex = Number(response.headers.get("ringrift-index"));
   return response.json();
 }
+
+export const post = (path, body) => request(path, readWriteResponse, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } });
 
 /** Wait until this node has applied the last write, which the leader has committed. The write is valid even if that fails. */
 export const waitForLastWrite = () => read(`work/pending?limit=1&index=${lastWriteIndex}&wait=5`).catch(() => {});

@@ -9,7 +9,7 @@ import { filterBar, inputFilter, selectFilter } from "./widgets.js";
 
 const LINE_LIMITS = ["400", "2000", "10000"];
 const STREAM_CHOICES = [["", "stdout and stderr"], "stdout", "stderr", ["shim", "supervisor (shim)"]];
-// A search reads the whole log, so it is repeated less often. The same delay applies after an error.
+// A search can read the whole log, so it is repeated less often. The same delay applies after an error.
 const SLOW_REFRESH_MS = 10_000;
 /** The beginning of a line with which the node marks omitted output or omitted matches. */
 const OMISSION_MARK = "[ringrift: ";
@@ -28,7 +28,8 @@ async function refresh(path, log, isActive, isSearch) {
   } catch (error) {
     log.error = error;
   }
-  log.nextMs = log.error || isSearch ? Date.now() + SLOW_REFRESH_MS : 0;
+  // Repeating a search that has timed out would only add to the node's load.
+  log.nextMs = isSearch && log.error?.code === "timeout" ? Infinity : log.error || isSearch ? Date.now() + SLOW_REFRESH_MS : 0;
   dispatchEvent(new Event("draw"));
 }
 
@@ -47,7 +48,9 @@ function highlight(text, search) {
 }
 
 function streamPanel(job, stream, params) {
-  const { text, error, isFinal } = logs.get(excerptPath(job, stream, params)) ?? {};
+  const path = excerptPath(job, stream, params);
+  const { text, error, isFinal } = logs.get(path) ?? {};
+  const searchAgain = () => logs.delete(path) && dispatchEvent(new Event("poll"));
   const lines = text ? text.replace(/\n$/, "").split("\n") : [];
   const lineCount = lines.filter((line) => !line.startsWith(OMISSION_MARK)).length;
   const isCut = lines.length >= Number(params.lines ?? LINE_LIMITS[0]) || lines[0]?.startsWith(OMISSION_MARK);
@@ -56,8 +59,10 @@ function streamPanel(job, stream, params) {
   const emptyText = params.search ? `No line of ${stream} contains this text.` : `The job has written nothing to ${stream}${isFinal ? "" : " yet"}.`;
   return h("section", { key: stream, id: `log-${stream}`, class: "log" },
     h("header", null, h("h3", null, stream, text && h("small", null, ` ${extent}${isFinal || error ? "" : ", updating"}`)),
-      (text || (text !== undefined && params.search)) && downloadButton(logPath(job, { stream, whole: true }), `${job}.${stream}.log`, `Download ${stream}`)),
-    error && h("p", { class: "bad" }, `${text === undefined ? "The log is unavailable" : "The log could not be updated"}: ${error.message}`),
+      (text || params.search) && downloadButton(logPath(job, { stream, whole: true }), `${job}.${stream}.log`, `Download ${stream}`)),
+    error && (params.search && error.code === "timeout"
+      ? h("p", { class: "bad" }, "The search took too long. Download the log, or ", h("button", { onclick: searchAgain }, "Search again"))
+      : h("p", { class: "bad" }, `${text === undefined ? "The log is unavailable" : "The log could not be updated"}: ${error.message}`)),
     text ? h("pre", { tabindex: 0, role: "region", "aria-label": `${stream} of ${job}`, "data-follow": true }, highlight(text, params.search))
       : !error && h("p", { class: "empty" }, text === undefined ? "Loading…" : emptyText));
 }

@@ -3,7 +3,7 @@
 import { parseAddress } from "./address.js";
 import { isRejection } from "./api.js";
 import { h, render } from "./dom.js";
-import { POLL_INTERVAL_MS, failedSources, poll, store, withCommonSources } from "./polling.js";
+import { POLL_INTERVAL_MS, failedSources, findOldestPollMs, poll, store, withCommonSources } from "./polling.js";
 import { branches } from "./branches.js";
 import { cluster } from "./cluster.js";
 import { compare } from "./compare.js";
@@ -40,6 +40,8 @@ import { errorMessage } from "./widgets.js";
 const VIEWS = { strength, models, curves, branches, tests, games, queue, jobs, nodes, cluster, config, model, compare, node, play, job, items, abtest: testPage, gating: testPage };
 const THEMES = [undefined, "light", "dark"];
 const THEME_STORAGE_KEY = "ringrift-theme";
+/** Data counts as old once it has missed about two polls. */
+const OLD_DATA_MS = 3 * POLL_INTERVAL_MS;
 const byId = (id) => document.getElementById(id);
 let view = parseAddress("#strength");
 /** The result of the view's last `load`: {address, path, data, loadedMs, error}. */
@@ -86,9 +88,17 @@ function viewContent() {
   return VIEWS[viewName].draw(name, viewData.data, params);
 }
 
+/** Return the time of the data on display if it is left from an earlier visit or a hidden tab, and otherwise 0. */
+function findOldDataMs() {
+  const loadedMs = (viewData.path === view.path && !viewData.error && viewData.loadedMs) || Infinity;
+  const oldestMs = Math.min(findOldestPollMs(VIEWS[view.viewName].sources()), loadedMs);
+  return Date.now() - oldestMs > OLD_DATA_MS ? oldestMs : 0;
+}
+
 /** Name the data on display that is being replaced or could not be refreshed. */
-function freshnessNotes() {
+function freshnessNotes(oldDataMs) {
   if (store.error || !store.status) return [];
+  if (oldDataMs) return h("p", null, `Showing old data, as of ${formatTime(oldDataMs)}. Updating…`);
   if (viewData.path === view.path && viewData.address !== view.address) return h("p", null, "Loading…");
   const failures = failedSources(withCommonSources(VIEWS[view.viewName].sources()));
   if (viewData.address === view.address && viewData.error && viewData.loadedMs) failures.push({ title: "data of this view", receivedMs: viewData.loadedMs, error: viewData.error });
@@ -114,14 +124,15 @@ function draw() {
   const alerts = collectAlerts();
   const isLive = VIEWS[view.viewName].isLiveWithoutLeader && !store.error;
   const banner = outageBanner(isLive);
+  const oldDataMs = findOldDataMs();
   render(byId("views"), !store.isSignedOut && Object.entries(VIEWS).filter(([, { title }]) => title).map(([viewName, { title }]) =>
     h("a", { href: `#${viewName}`, "aria-current": [view.viewName, VIEWS[view.viewName].parentView].includes(viewName) ? "page" : null }, title)));
   render(byId("controls"), controls(alerts));
   render(byId("standstill"), banner);
-  render(byId("freshness"), freshnessNotes());
+  render(byId("freshness"), freshnessNotes(oldDataMs));
   render(byId("main"), h("div", { key: view.path, id: view.viewName, class: "view" }, viewContent()));
   render(byId("foot"), store.status && footer(store.status));
-  document.body.classList.toggle("stale", Boolean(banner) && !isLive);
+  document.body.classList.toggle("stale", Boolean((banner && !isLive) || oldDataMs));
   document.title = `${banner ? "✕ " : alerts.length ? `(${alerts.length}) ` : ""}${store.status ? `${store.status.node_id} · ` : ""}ringrift-cluster`;
   loadRequestedNames().then((hasNewNames) => hasNewNames && draw());
 }
@@ -162,6 +173,7 @@ ignoreRepeatedInput();
 setTheme(localStorage.getItem(THEME_STORAGE_KEY) || undefined);
 selectView();
 draw();
+document.addEventListener("visibilitychange", draw);
 document.addEventListener("visibilitychange", pollAndDraw);
 addEventListener("poll", pollAndDraw);
 addEventListener("online", pollAndDraw);

@@ -13,11 +13,11 @@ function otherNodeLinks() {
   return otherNodes.map(([name, address]) => [h("a", { class: "button", href: `${address}/${location.hash}` }, name), " "]);
 }
 
-function requestErrorBanner({ status, message }) {
+function requestErrorBanner({ status, code, message }) {
   const since = store.lastResponseMs ? ` (last status received: ${formatTime(store.lastResponseMs)})` : "";
   const name = store.status?.node_id ?? "This node";
   const links = otherNodeLinks();
-  if (status) return [h("h1", null, `${name} is returning errors${since}`), h("p", null, errorMessage({ message }))];
+  if (status) return [h("h1", null, `${name} is ${code === "not_ready" ? "not ready" : "returning errors"}${since}`), h("p", null, errorMessage({ message }))];
   return [
     h("h1", null, `${name} is not responding${since}`),
     stepList(
@@ -28,6 +28,14 @@ function requestErrorBanner({ status, message }) {
 }
 
 const lastLeaderContactMs = () => Date.now() - Math.min(store.status.contact_age_ms, 1000 * store.status.uptime_seconds);
+
+/** The limit of `STALE_VIEW_MS` on the node. */
+const MAX_CONTACT_AGE_MS = 15_000;
+
+function laggingNodeBanner({ ready, contact_age_ms: contactAgeMs, leader_id: leader }) {
+  if (ready && contactAgeMs <= MAX_CONTACT_AGE_MS) return null;
+  return [h("h1", null, `This node is behind the leader, ${leader}`), stepList(["If this lasts, open the dashboard on another node: ", otherNodeLinks()])];
+}
 
 function noLeaderBanner() {
   if (!store.quorum) return [h("h1", null, "This node knows of no leader"), stepList("Run `ringrift-node cluster voters list` to check each voter.")];
@@ -54,12 +62,12 @@ function noLeaderBanner() {
 }
 
 /**
- * Return the banner's heading, recovery steps and links, or null if this node responds and the cluster has a leader.
+ * Return the banner's heading, recovery steps and links, or null if this node responds and follows a leader.
  */
 export function outageBanner(isViewLive) {
   const { status, error } = store;
   if (store.isSignedOut) return null;
-  const banner = error ? requestErrorBanner(error) : status && !status.leader_id ? noLeaderBanner() : null;
+  const banner = error ? requestErrorBanner(error) : status && (status.leader_id ? laggingNodeBanner(status) : noLeaderBanner());
   return banner && [banner, status && !isViewLive && h("p", { class: "dim" }, `Showing the last known state, as of ${formatTime(error ? store.lastResponseMs : Math.min(store.lastLeaderMs || Infinity, lastLeaderContactMs()))}. `,
     !error && h("a", { href: "#cluster" }, "Show the current state of the voters"))];
 }

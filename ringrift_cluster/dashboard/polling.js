@@ -65,6 +65,12 @@ const fetches = {};
 /** Return the sources whose last request failed, as {title, receivedMs, error}. */
 export const failedSources = (sources) => sources.filter((name) => fetches[name]?.error).map((name) => ({ ...fetches[name], title: SOURCES[name].title }));
 
+/** For the status and each source: when a poll last refreshed it or found it current. */
+const polledMs = {};
+
+/** Return when the oldest of these sources was last polled. A view's sources are not polled while another is shown. */
+export const findOldestPollMs = (sources) => Math.min(...["status", ...sources].map((name) => polledMs[name] ?? Infinity));
+
 /** Return the sources to poll for a view. Every view shows alerts, and a follower gets the trend alerts from a voter. */
 export const withCommonSources = (sources) => ["rights", "nodes", ...(store.status?.role === "follower" ? ["trends"] : []), ...sources];
 
@@ -142,7 +148,7 @@ export async function poll(sources) {
     const previousSeq = store.status?.event_seq;
     store.status = await readStatus();
     // Any source may have changed while the node did not respond.
-    if (store.error?.code === "disconnected") invalidateCaches();
+    if (["disconnected", "not_ready"].includes(store.error?.code)) invalidateCaches();
     store.lastResponseMs = nowMs;
     if (previousSeq !== undefined && previousSeq !== store.status.event_seq) lastEventClockMs = store.status.clock_ms;
     if (store.status.leader_id) [store.quorum, store.lastLeaderMs] = [null, nowMs];
@@ -155,6 +161,7 @@ export async function poll(sources) {
       });
     }
     store.error = null;
+    for (const name of ["status", ...sources]) polledMs[name] = Date.now();
     // Ignore errors, because the item may have been removed in the meantime.
     if (sources.includes("pending")) await readWaitReasons(nowMs).catch(() => {});
   } catch (error) {

@@ -298,6 +298,23 @@ def test_data_that_cannot_be_refreshed_is_kept_and_labelled(page: Page, url: str
     assert NODE in page.text(".paged")
 
 
+def test_the_data_of_an_earlier_visit_is_marked_until_it_is_replaced(page: Page, url: str) -> None:
+    page.open(f"{url}/#queue")
+    page.wait_for("#work-items")
+    page.follow_link("#cluster", "#views")
+    page.wait_for("#cluster")
+    page.run_script("const now = Date.now; Date.now = () => now() + 600_000; dispatchEvent(new Event('draw'))")
+    page.wait_for("body:not(.stale)")
+    page.run_script(
+        "const real = fetch, gate = new Promise((resolve) => { window.openGate = resolve });"
+        "window.fetch = async (...request) => { await gate; return real(...request) }"
+    )
+    page.follow_link("#queue", "#views")
+    page.wait_for(".stale #freshness p")
+    page.run_script("openGate()")
+    page.wait_for("body:not(.stale) #freshness:empty")
+
+
 @pytest.mark.parametrize(("theme", "width"), [("light", 1280), ("dark", 1280), ("dark", 390)])
 def test_every_view_is_accessible(page: Page, url: str, fleet: Fleet, theme: str, width: int) -> None:
     champion, gating_match = fleet.state.index.champions[GAME], next(iter(fleet.state.gauntlets))

@@ -116,6 +116,33 @@ def test_a_search_finds_every_displayed_line_and_nothing_else(page: Page, cluste
     assert len(matches) < 200
 
 
+def test_a_search_that_timed_out_is_repeated_only_on_request(page: Page, cluster: TestCluster) -> None:
+    voter = cluster.nodes["v1"]
+    address = f"{voter.url}/#job/{run_command(voter, 'slow', ('echo', 'needle'), 'completed')}?stream=stdout"
+    page.open(address)
+    page.wait_for("#log-stdout pre")
+    # The first search gets its headers, and then times out while it waits for the body.
+    page.run_script("""
+        const real = fetch;
+        Object.assign(window, { searches: 0, polls: 0 });
+        window.fetch = async (path, options) => {
+          polls += path.startsWith("status");
+          if (!path.includes("search=needle") || ++searches > 1) return real(path, options);
+          Object.defineProperty(options.signal, "aborted", { value: true });
+          return new Response(new ReadableStream({ start: (stream) => stream.error(new Error("timed out")) }));
+        };
+    """)
+    page.open(f"{address}&search=needle")
+    page.wait_for("#log-stdout .bad button")
+    assert page.count("#log-stdout header button") == 1
+    poll_later = "const now = Date.now; Date.now = () => now() + 60_000; dispatchEvent(new Event('poll')); return polls"
+    first_poll = page.run_script(poll_later)
+    page.wait_for_condition(lambda: page.run_script(poll_later) > first_poll + 2, "further polls")
+    assert page.run_script("return searches") == 1
+    page.click("#log-stdout .bad button")
+    page.wait_for("#log-stdout mark")
+
+
 def test_a_job_stays_on_the_timeline_when_it_ends(page: Page, cluster: TestCluster, tmp_path: Path) -> None:
     voter, signal_file = cluster.nodes["v1"], tmp_path / "end"
     script = f"until [ -e {signal_file} ]; do sleep 0.1; done"
