@@ -131,6 +131,13 @@ class ReplicaStatus:
     stopping: bool = False
     #: The periods in which the cluster clock stood still, oldest first. Only the API sets this value.
     clock_gaps: tuple[ClockGap, ...] = ()
+    #: Whether the state may be older than one that this node has served before, for example after a restart.
+    replaying: bool = False
+
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether the state may lack writes for longer than the usual replication delay."""
+        return not self.ready or self.leader_id is None or self.contact_age_ms > STALE_VIEW_MS
 
     @property
     def votes(self) -> bool:

@@ -24,6 +24,7 @@ class RequestContext:
         "close_connection",
         "headers",
         "index",
+        "may_be_stale",
         "needs",
         "receive",
         "scope",
@@ -39,6 +40,8 @@ class RequestContext:
         self.headers: dict[bytes, bytes] = dict(scope["headers"])
         #: The applied index at which the response was computed. None means the replica's current index.
         self.index: int | None = None
+        #: Whether the request has read the state of a node that is not following a leader closely.
+        self.may_be_stale = False
         #: The response status. 0 means the status that the route declares.
         self.status = 0
         #: The status that was sent, or 0 until the response headers have been sent.

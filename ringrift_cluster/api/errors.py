@@ -18,6 +18,7 @@ from ringrift_cluster.protocol.problems import (
     build_problem_headers,
     convert_error_to_problem,
 )
+from ringrift_cluster.protocol.wire import STALE_HEADER
 from statemachine.errors import Code, Refused, Rejected
 from statemachine.replica import ReplicaError
 
@@ -50,6 +51,8 @@ def rejection_to_problem(rejected: Rejected) -> Problem:
 def build_cluster_response_headers(call: RequestContext, given: Iterable[Header]) -> list[Header]:
     """Return the headers to add to a response: the applied Raft log index and the current leader."""
     headers = [(b"connection", b"close")] if call.close_connection else []
+    if call.may_be_stale:
+        headers.append((STALE_HEADER.encode(), b"true"))
     if b"ringrift-index" in dict(given):
         return headers  # The replication stream sets its own index header.
     status = call.services.replica.status()

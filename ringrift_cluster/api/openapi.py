@@ -40,6 +40,10 @@ _HEADERS = {
         "schema": {"type": "integer"},
     },
     "Ringrift-Leader": {"description": "The ID of the current leader, if known.", "schema": {"type": "string"}},
+    "Ringrift-Stale": {
+        "description": "Present if the state may be old, because the node has no leader or is catching up.",
+        "schema": {"type": "boolean"},
+    },
 }
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import islice
 
 from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.operations.cluster.status import explain_replay
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.replica import Consistency
@@ -18,12 +19,22 @@ SLICE_S = 0.01
 LATEST = View(consistency=Consistency.LINEARIZABLE)
 
 
+def admit_local_read(call: RequestContext) -> None:
+    """Raise Problem if a read could return an older state than an earlier one. Mark a response that may be old."""
+    status = call.services.replica.status()
+    call.may_be_stale |= status.may_be_stale
+    if status.replaying:
+        raise Problem("not_ready", f"{explain_replay(status)}; retry shortly, or use another node")
+
+
 async def read_state[T](call: RequestContext, query: Callable[[State], T], view: View = View()) -> T:
     """Run a short, pure query on the cluster state at the consistency that `view` specifies.
 
     The query may run on the thread that applies Raft log entries. A Problem that it raises propagates to the caller.
     """
     services = call.services
+    if view.consistency is not Consistency.LINEARIZABLE:
+        admit_local_read(call)
     will_block = view.wait > 0 and view.index > services.replica.status().applied
     if will_block and services.load.waits >= services.limits.waits:
         raise Problem(

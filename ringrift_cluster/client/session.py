@@ -36,7 +36,7 @@ from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import MAX_PAGE_SIZE, Cursor, Outcome, Page, View
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.voters import Leader
-from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, decode_response, encode_request
+from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER, STALE_HEADER, decode_response, encode_request
 from ringrift_cluster.protocol.writes import Write, get_reply_type
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from statemachine.errors import UNDECODABLE
@@ -127,6 +127,8 @@ class Session:
         self.trouble = ""
         #: The nodes that did not respond to their last request.
         self.silent_urls: set[str] = set()
+        #: Called with the node's URL for each response that may be old, because the node has no leader or is behind.
+        self.on_stale_read: Callable[[str], None] = lambda url: None
 
     # Requests
 
@@ -191,8 +193,7 @@ class Session:
         headers = {"content-type": "application/json", "request-id": request_id or self.new_id()}
         encoded = encode_request(body)
         response = yield from self.send_request(method, path, body=encoded, headers=headers, write=True, retry=retry)
-        index = response.headers.get("ringrift-index", "")
-        self.written = max(self.written, int(index) if index.isdecimal() else 0)
+        self.written = max(self.written, _parse_log_index(response))
         return _decode_reply(response, kind)
 
     def send_request(
@@ -220,6 +221,7 @@ class Session:
         unreachable_leaders: set[str] = set()
         untried_urls = set(self._addresses)
         most_fetched_bytes = transfer_restarts = 0
+        replayed_indexes: dict[str, int] = {}
         while True:
             attempt_time = started.start_time if started else self._clock()
             node_url = started.node_url if started else self._choose_node_url((at_leader or write) and self._is_direct)
@@ -235,7 +237,10 @@ class Session:
             started = None
             untried_urls.discard(node_url)
             problem = self._update_status_and_extract_error(node_url, response)
+            is_stale = isinstance(response, HttpReply) and STALE_HEADER in response.headers
             if problem is None:
+                if is_stale:
+                    self.on_stale_read(node_url)
                 return response  # type: ignore[no-any-return]  # The reply to Send is an HttpReply.
             is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
             if (isinstance(response, RequestFailure) and response.sent) or problem.status == 504:
@@ -256,6 +261,12 @@ class Session:
             if fetched_bytes > most_fetched_bytes:
                 # The node is making progress with a large file, which can take longer than any fixed limit.
                 most_fetched_bytes, start_time = fetched_bytes, self._clock()
+            if is_stale and problem.code == "not_ready":
+                # The node is replaying its log, which is worth waiting for as long as it advances.
+                index = _parse_log_index(response)
+                if index > replayed_indexes.get(node_url, index):
+                    start_time = self._clock()
+                replayed_indexes[node_url] = index
             requested_s = parse_retry_after_s(response.headers) if isinstance(response, HttpReply) else 0.0
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), min(requested_s, _MAX_PAUSE_S))
             if isinstance(response, HttpReply) and FETCHED_BYTES_HEADER in response.headers:
@@ -431,6 +442,8 @@ class Session:
             leader_address = problem.leader.address if problem.leader else None
             if leader_address and self._clock() >= self._avoid_leader_until:
                 self.leader_url, self._is_direct = self._validate_leader_address(leader_address), True
+                if problem.code == "not_ready" and node_url == self._addresses[0]:
+                    self._rotate_addresses()  # Reads do not follow the leader's address.
             else:
                 # This node reported no leader, or an unreachable one. Another node may have newer information.
                 self._fail_over_from_node(node_url)
@@ -468,6 +481,11 @@ def parse_base_url(address: str) -> str:
             f"{address!r} includes an API path; remove /{first_segment} and use {parts.scheme}://{parts.netloc}"
         )
     return url
+
+
+def _parse_log_index(response: HttpReply) -> int:
+    text = response.headers.get("ringrift-index", "")
+    return int(text) if text.isdecimal() else 0
 
 
 def _parse_fetched_bytes(response: HttpReply | RequestFailure) -> int:

@@ -17,6 +17,8 @@ from statemachine.versioned_structs import read_field_default, struct_type_at_le
 
 #: The request header in which a client states the newest feature level whose fields it knows.
 FEATURE_LEVEL_HEADER = "ringrift-feature-level"
+#: Marks a response whose state may be old, because the node has no leader or is catching up.
+STALE_HEADER = "ringrift-stale"
 
 _inspect_type = cache(inspect.type_info)
 

@@ -206,6 +206,10 @@ class Journal:
             self._update_metadata(name, value)
             self._dirty = True
 
+    def request_write_of_commit_index(self) -> None:
+        if "commit" in self._batch.metadata:
+            self._dirty = True
+
     def _update_metadata(self, name: str, value: str) -> None:
         if self._metadata.get(name) != value:
             self._metadata[name] = value

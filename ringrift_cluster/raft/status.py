@@ -20,9 +20,10 @@ STALE_STATUS_MS = 250
 
 
 def is_ready(voter: VoterCore) -> bool:
-    """Return whether a leader is known, the cluster exists, and this voter has applied an entry of this term."""
+    """Return whether a leader is known, the cluster exists, and this voter has replayed its log up to this term."""
     return (
         prevote.get_current_leader_id(voter) is not None
+        and voter.replay.is_complete
         and voter.machine.state.is_created
         and not voter.machine.state.needs_upgrade
         and voter.journal.term_at(voter.raft.applied) == voter.raft.term
@@ -95,6 +96,7 @@ def current_status(voter: VoterCore) -> TimestampedVoterStatus:
         halted=halted,
         read_only=explain_pending_upgrade(voter.machine.state),
         refused={**membership.refused, **voter.replication.excluded},
+        replaying=halted is None and not voter.replay.is_complete,
     )
     return TimestampedVoterStatus(status, now)
 

@@ -75,6 +75,9 @@ EXPIRY_INTERVAL_S = 0.05
 TRANSFER_TIMEOUT_S = 5.0
 #: Interval between leadership transfer attempts by a leader with a full disk. The other disks may be full too.
 TRANSFER_RETRY_S = 30.0
+#: How long the commit index waits for the next entry before it is written by itself. After a restart without a quorum,
+#: a voter can replay its log only up to the stored commit index.
+COMMIT_WRITE_DELAY_S = 0.1
 
 
 class Voter(VoterCore):
@@ -111,6 +114,7 @@ class Voter(VoterCore):
         self._expired_at = 0.0
         self._next_transfer_at = 0.0
         self._committed_at = 0.0
+        self._written_at = 0.0
         #: The applied index at which the buffer's subscribers were last notified.
         self._notified_index = self.raft.applied
         self.published = status.current_status(self)
@@ -176,6 +180,8 @@ class Voter(VoterCore):
         if self.membership.is_admitted:
             self._append_or_forward_proposals(now)
         self._batch = self.journal.pop_unwritten_changes() if self.journal.has_unwritten_changes else None
+        if self._batch is not None:
+            self._written_at = now
         return committed
 
     def _is_idle_leader(self, now: float) -> bool:
@@ -262,6 +268,11 @@ class Voter(VoterCore):
         if not self.membership.cluster_id:
             self.membership.set_cluster_id_from_log(raft.commit)
         start_snapshot_if_due(self, now)
+        if not self.replay.is_complete:
+            has_leader = prevote.get_current_leader_id(self) is not None
+            self.replay.update(raft.applied, raft.commit, now, has_leader=has_leader)
+        if now - self._written_at >= COMMIT_WRITE_DELAY_S:
+            self.journal.request_write_of_commit_index()
         status.publish_status(self, now)
         if self._notified_index != raft.applied:
             self._notified_index = raft.applied

@@ -31,6 +31,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import (
     build_pysyncobj_settings,
 )
 from ringrift_cluster.raft.reads import PendingReads
+from ringrift_cluster.raft.replay import LogReplay
 from ringrift_cluster.raft.snapshot_download import SnapshotDownloader
 from ringrift_cluster.raft.snapshot_store import SnapshotDir
 from ringrift_cluster.raft.voter_list import get_voter_configuration_from_state
@@ -113,6 +114,7 @@ class VoterCore:
         self.raft.applied = max(self.raft.applied, index)
         self.raft.commit = min(max(self.raft.commit, index), self.journal.last_index)
         self.journal.committed = self.raft.commit
+        self.replay = LogReplay(self.journal, self.raft.applied, config.timing.leader_wait_s, clock())
         self.replication = SupplementalRaftState()
         self.election = PreVoteState()
         self.transfer = LeadershipTransfer()

@@ -353,6 +353,8 @@ class FollowerReplica:
             halted=applier.halted,
             read_only=applier.read_only_reason,
             trouble=self._replication_error,
+            # A follower stores no log, so only a voter can supply the entries that it applied after its snapshot.
+            replaying=machine is not None and not (applier.has_caught_up or applier.is_stopped),
         )
 
     def live_state(self) -> State | None:

@@ -79,6 +79,9 @@ class ReplicationApp:
     async def _route_request(self, scope: Any) -> Response:
         method, path = scope["method"], scope["path"]
         match (method, path.rsplit("/", 1)[-1]):
+            case (_, "snapshot" | "entries") if self._source.status().replaying:
+                # A restarted follower would take this node's state for the current one.
+                raise Problem("not_ready", "this node is replaying its Raft log; retry shortly, or use another voter")
             case ("GET" | "HEAD", "snapshot"):
                 return await self._build_snapshot_response(scope, max_behind=5_000, with_secrets=False)
             case ("GET", "backup"):

@@ -22,6 +22,7 @@ from ringrift_cluster.api.compression import CompressibleStream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM
 from ringrift_cluster.api.openapi import declare_response_media
+from ringrift_cluster.api.reads import admit_local_read
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.operations.cluster.event_pages import (
     PAGE,
@@ -70,6 +71,7 @@ async def dump_state(call: RequestContext, query: StateDumpQuery) -> StreamingRe
     """
     if query.table and query.table not in TABLES:
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
+    admit_local_read(call)
     index, tables, status = await _snapshot_state_tables(call.services, query.table)
     call.index = index
     return CompressibleStream(
@@ -185,6 +187,7 @@ async def list_or_stream_events(call: RequestContext, query: EventQuery) -> Stre
     follow = query.follow or sse
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
     # Read the first page before sending the response headers, so that a failure can still return an error status.
+    admit_local_read(call)
     first = await services.replica.read(
         lambda state: read_first_event_page(state, query, event_filter, since, services.read_clock())
     )

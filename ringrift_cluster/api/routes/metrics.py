@@ -21,7 +21,7 @@ from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
-from ringrift_cluster.api.reads import read_state, read_state_per_key
+from ringrift_cluster.api.reads import admit_local_read, read_state, read_state_per_key
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.controllers.evaluation.rating_sources import RatingSource, read_rating_source
 from ringrift_cluster.diagnostics.machine_time import FleetTime, get_fleet_time
@@ -182,7 +182,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
             overview, alerts, sources, training_metrics, fleet_time = await read_state(
                 call, read_metric_sources, View()
             )
-    except ReplicaError, TimeoutError:
+    except Problem, ReplicaError, TimeoutError:
         return ()
     ratings = {
         source.config: (await call.services.ratings.get_ratings(source)).get_own_champion_ranking()
@@ -215,6 +215,7 @@ async def get_metric_history(call: RequestContext, query: HistoryQuery) -> Histo
     end = max(min(end, now_s) // MINUTE_S, begin)
     step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // DEFAULT_VALUES_PER_SERIES), 1)
     first = begin - begin % step
+    admit_local_read(call)
     ends_now = end == now_s // MINUTE_S
     deletions: dict[str, int] = {}
     # The samples remain readable after the replica has stopped.

@@ -16,7 +16,6 @@ from executors.types import TARGET_HEADER
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ
 from ringrift_cluster.api.leader_relay import serve_on_leader
-from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
 from ringrift_cluster.config.members import voter_urls_from_state
@@ -243,7 +242,9 @@ async def get_quorum_status(call: RequestContext) -> Quorum:
     statuses = await query_voter_statuses(call)
     leader = find_leader(own_status, statuses)
     progress = await _fetch_replication_progress(call, leader.node_id) if leader else {}
-    return await read_state(call, lambda state: build_quorum_status(state, own_status, statuses, progress))
+    # Unlike `read_state`, this read also works while the node replays its log.
+    read = await call.services.replica.read(lambda state: build_quorum_status(state, own_status, statuses, progress))
+    return read.value
 
 
 async def _fetch_replication_progress(call: RequestContext, leader: str) -> dict[str, VoterRow]:

@@ -22,7 +22,7 @@ from ringrift_cluster.cli.core.exit_codes import EXIT_USAGE, exit_code_for_error
 from ringrift_cluster.cli.core.shared_options import Api, Json, Output, OutputFormat, Token, TokenFile
 from ringrift_cluster.cli.core.slow_requests import report_slow_request
 from ringrift_cluster.cli.core.unknown_names import exit_if_config_is_unknown, suggest_names_for_not_found_error
-from ringrift_cluster.cli.render.output import emit
+from ringrift_cluster.cli.render.output import emit, print_notice
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, SavedClusterDirectory, find_saved_cluster
@@ -50,6 +50,7 @@ class CliContext:
     token_file: TokenFile = None
     output_format: Output = None
     _open: ExitStack = field(default_factory=ExitStack, init=False, repr=False, compare=False)
+    _stale_urls: set[str] = field(default_factory=set, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         if self.output_format is OutputFormat.JSON:
@@ -169,6 +170,7 @@ class CliContext:
             source = "" if self.saved_cluster else " (RINGRIFT_TLS_CA)"
             problem = f"cannot use the cluster's CA certificate{source}: {error}"
             raise self._fail_on_invalid_connection(problem) from error
+        client.session.on_stale_read = self._warn_of_stale_read
         with (
             client,
             _prefer_last_responding_address(client, self.saved_cluster),
@@ -182,6 +184,11 @@ class CliContext:
                 suggestions = suggest_names_for_not_found_error(client, error) if isinstance(error, NotFound) else ""
                 message = f"{error}{suggestions}{self._format_error_hint(error)}"
                 raise fail(message, exit_code_for_error(error)) from error
+
+    def _warn_of_stale_read(self, url: str) -> None:
+        if url not in self._stale_urls:
+            self._stale_urls.add(url)
+            print_notice(f"the data from {url} may be old, because that node has no leader or is catching up")
 
     def refuse_missing_home(self) -> None:
         """Exit if the command would use the local node only because RINGRIFT_HOME names no directory."""

@@ -25,6 +25,8 @@ def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
         return Readiness(False, "this node is shutting down")
     if status.halted is not None:
         return Readiness(False, f"the replica has stopped: {status.halted}")
+    if status.replaying:
+        return Readiness(False, explain_replay(status))
     if status.read_only and not status.ready:
         return Readiness(False, status.read_only)
     if status.trouble and not status.ready:
@@ -38,6 +40,15 @@ def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
             False, f"this node is catching up with the Raft log: {status.applied} of {status.commit} applied"
         )
     return Readiness(True, status.read_only or "")
+
+
+def explain_replay(status: ReplicaStatus) -> str:
+    """Return why a node that is replaying the Raft log serves no reads."""
+    if status.trouble:
+        return f"this node cannot replicate the cluster state: {status.trouble}"
+    if status.applied < status.commit:
+        return f"this node is catching up with the Raft log: {status.applied} of {status.commit} applied"
+    return f"this node has just started, and is waiting for {'a leader' if status.votes else 'a voter'}"
 
 
 def is_background_loop_healthy(loop: LoopStatus) -> bool:

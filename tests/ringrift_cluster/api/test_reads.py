@@ -126,3 +126,28 @@ async def test_a_long_read_of_many_things_leaves_the_log_free_in_between(
     assert [*answer.json()["configs"]] == [*keys, "hex8_2p"]
     assert reads == len(keys) + 1
     assert int(answer.headers["ringrift-index"]) == index
+
+
+STATE_PATHS = ("/status", "/models", "/work/sp-9", "/costs", "/overview", "/state/dump", "/events", "/metrics/history")
+
+
+async def test_a_replaying_node_serves_its_own_status_but_no_state(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    replica.override_status(replaying=True, ready=False)
+    for path in STATE_PATHS:
+        response = await client.get(path)
+        assert (response.status_code, response.json()["code"]) == (503, "not_ready"), path
+        assert "ringrift-stale" in response.headers, path
+    for path in ("/health", "/metrics", "/election/leader", "/raft/state", "/raft/voters", "/raft/quorum"):
+        assert (await client.get(path)).status_code == 200, path
+
+
+@pytest.mark.parametrize("condition", [{}, {"leader_id": None}, {"ready": False}, {"contact_age_ms": 60_000}], ids=str)
+async def test_a_read_is_marked_unless_the_node_follows_a_leader(
+    client: httpx.AsyncClient, replica: MemoryReplica, condition: dict[str, Any]
+) -> None:
+    replica.override_status(**condition)
+    for path in STATE_PATHS:
+        response = await client.get(path)
+        assert (response.status_code, "ringrift-stale" in response.headers) == (200, bool(condition)), path

@@ -399,3 +399,22 @@ def test_a_new_call_does_not_wait_because_of_an_earlier_error(is_write: bool) ->
     next(Operations.work_add(play, NewWork(work_type="x", work_id="w")) if is_write else Operations.leader(play))
     assert play.session.waits_since is not None
     assert not play.session.trouble
+
+
+def replaying(index: int, leader: str = "") -> HttpReply:
+    headers = {"ringrift-stale": "true", "ringrift-index": str(index)}
+    return HttpReply(503, headers, problem(503, "not_ready", leader).body)
+
+
+def test_a_read_leaves_a_replaying_node_that_knows_the_leader() -> None:
+    play = Play().given("a:8770", replaying(1, "http://b:8770")).given("c:8770", ok(7))
+    assert play.run(play.session.get("/x", int)) == 7
+    assert play.targets == ["GET a:8770/x", "GET c:8770/x"]
+
+
+def test_a_read_waits_for_a_replay_only_while_it_advances() -> None:
+    play = Play("a:8770", retry_s=5).given("a:8770", *map(replaying, range(50)), ok(7), replaying(50))
+    assert play.run(play.session.get("/x", int)) == 7
+    assert play.clock.now > 5
+    with pytest.raises(Unavailable):
+        play.run(play.session.get("/x", int))

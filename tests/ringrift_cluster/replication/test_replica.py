@@ -184,3 +184,27 @@ async def test_its_methods_may_be_awaited_on_another_loop(tmp_path: Path) -> Non
         thread.start()
         await wait_within_deadline(lambda: not thread.is_alive())
         assert seen == [cluster.leader.machine.index, True]
+
+
+async def test_a_restarted_follower_is_replaying_until_a_voter_has_caught_it_up(tmp_path: Path) -> None:
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        assert replica.status().replaying
+        await wait_within_deadline(lambda: not replica.status().replaying)
+        assert replica.status().applied == cluster.leader.machine.index
+
+
+async def test_a_follower_does_not_replicate_from_a_replaying_voter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = FakeVoterGroup(tmp_path)
+    voter_type = type(cluster.leader)
+    read_status = voter_type.status
+    monkeypatch.setattr(voter_type, "status", lambda voter: replace(read_status(voter), replaying=True))
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_within_deadline(lambda: replica.failures > 0)
+        assert replica.live_state() is None
+        monkeypatch.undo()
+        await wait_until_caught_up(replica, cluster)
