@@ -10,7 +10,7 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -99,17 +99,24 @@ def pack(directory: Path, file: IO[bytes], *, keep_order: bool = False, only: It
                 packed_tree.add_archive_entry(tar, directory, name, times_s.get(name, packed_tree.FIXED_MTIME_S))
 
 
-def pack_entries(entries: Mapping[str, ArchiveEntry], file: IO[bytes]) -> None:
+def pack_entries(
+    entries: Mapping[str, ArchiveEntry], file: IO[bytes], on_chunk: Callable[[str, int, bytes], None] | None = None
+) -> None:
     """Write the archive that `pack` would write for a directory with these entries. Raises OSError.
 
     `TarFile.add` takes longer for a small file than many commands run, so only the headers come from `tarfile`.
+    `on_chunk` receives the name of each file with the offset and the bytes of each of its parts.
     """
     buffer = bytearray(tarfile.TarInfo.create_pax_global_header({"comment": _MARKER}))
     written_bytes = 0
     for name in sorted(entries):
         entry = entries[name]
         buffer += _build_header(name, entry)
+        offset = 0
         for chunk in _read_chunks(entry):
+            if on_chunk:
+                on_chunk(name, offset, chunk)
+            offset += len(chunk)
             buffer += chunk
             if len(buffer) >= _BUFFER_BYTES:
                 file.write(buffer)

@@ -85,7 +85,8 @@ class OutputMasks:
     def apply(self, output: bytes, *, is_start_cut: bool, is_end_cut: bool) -> bytes:
         """Mask the secrets, and at a cut also a part of a secret that is as long as the shortest secret."""
         for secret, mask in self._masks.items():
-            output = output.replace(secret, mask)
+            if output.rfind(secret) >= 0:  # This search is faster than that of `replace`.
+                output = output.replace(secret, mask)
         for secret, mask in self._masks.items():
             if is_start_cut and (size := max(_list_overlaps(secret, output), default=0)) >= MIN_MASKED_CHARS:
                 output = mask[:size] + output[size:]

@@ -10,25 +10,26 @@ import pytest
 from executors.results import secret_positions
 from executors.storage import directory_archive
 from executors.storage.directory_archive import ArchiveEntry
+from executors.storage.store import BlobStore
 
 KEY = "9f3b1c7e5a2d4086b7c1e9f04d6a8b35"
 
 
-@pytest.mark.parametrize("offset", [0, secret_positions._BLOCK_BYTES - 1, 2 * secret_positions._BLOCK_BYTES + 9])
+@pytest.mark.parametrize("offset", [0, directory_archive._BUFFER_BYTES - 1, 2 * directory_archive._BUFFER_BYTES - 31])
 def test_a_reader_finds_only_the_secrets_that_the_log_contains(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offset: int
 ) -> None:
     monkeypatch.setenv("HF_TOKEN", KEY)
     monkeypatch.setenv("UNUSED_TOKEN", "never-printed")
-    output = b"." * offset + f"{KEY}\n{KEY}\n".encode()
+    output = b"." * offset + f"{KEY}\n".encode()
     (tmp_path / "log").write_bytes(output)
     entries = {"w": ArchiveEntry(), "w/stdout.log": ArchiveEntry(str(tmp_path / "log"), len(output))}
-    with (tmp_path / "archive").open("wb") as file:
-        directory_archive.pack_entries(secret_positions.add_secret_positions(entries, tmp_path), file)
-    with tarfile.open(tmp_path / "archive") as tar:
+    blobs = BlobStore(tmp_path / "store")
+    archive = blobs.path_for_digest(secret_positions.store_results(entries, tmp_path, blobs)[0])
+    with tarfile.open(archive) as tar:
         member = tar.getmember("w/stdout.log")
         log = tar.extractfile(member)
         assert log is not None
         assert secret_positions.read_secrets_of_log(log, member.pax_headers["comment"]) == {KEY: "HF_TOKEN"}
-    directory_archive.unpack(tmp_path / "archive", tmp_path / "results")
+    directory_archive.unpack(archive, tmp_path / "results")
     assert {path.name: path.read_bytes() for path in (tmp_path / "results/w").iterdir()} == {"stdout.log": output}

@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import sys
 from collections.abc import Sequence
-from typing import IO, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -22,10 +21,8 @@ from executors.results import command_results, sweep_lines
 from executors.results.command_results import CommandResults
 from executors.results.finished_jobs import EXIT_NOT_FOUND
 from executors.results.outcome import Failure
-from executors.results.secret_positions import add_secret_positions
-from executors.storage import directory_archive
+from executors.results.secret_positions import store_results
 from executors.storage.errors import BlobError
-from executors.storage.store import BlobStore
 from statemachine.commands.jobs import ReportJob
 from statemachine.errors import Done
 from statemachine.feature_levels import COMMAND_RESULTS
@@ -133,16 +130,6 @@ async def store_archive(runner: JobContext, results: Sequence[CommandResults]) -
     """Store the results of commands as one archive, because a file for each line would be far slower."""
     blobs = runner.resources.store.blobs
     entries = {path: entry for result in results for path, entry in result.list_archive_entries().items()}
-    entries = await runner.resources.run_in_disk_pool(add_secret_positions, entries, runner.folder.path)
     await blobs.make_room_for_result(sum(entry.size_bytes for entry in entries.values()))
-    digest, size_bytes = await runner.resources.run_in_disk_pool(_pack_entries_into_store, entries, blobs)
+    digest, size_bytes = await runner.resources.run_in_disk_pool(store_results, entries, runner.folder.path, blobs)
     return Output(ARCHIVE_NAME, digest, size_bytes, SWEEP_RESULTS)
-
-
-def _pack_entries_into_store(entries: dict[str, directory_archive.ArchiveEntry], blobs: BlobStore) -> tuple[str, int]:
-    writer = blobs.writer()
-    try:
-        directory_archive.pack_entries(entries, cast("IO[bytes]", writer))
-        return writer.commit(), writer.size_bytes
-    finally:
-        writer.abandon()  # This has no effect after a successful commit.
