@@ -444,7 +444,7 @@ RESULTS_AFTER_REBOOT = 10
 DEFAULT_TIME_LIMITS = 10
 #: A node reports a job that the cluster does not know.
 UNKNOWN_JOB_REPORTS = 10
-#: An excluded node gets no job of the config, its parent and their branches, and loses its running matches.
+#: An excluded node gets no job of the config, its parent and their branches, and its matches do not count.
 EXCLUSIONS_FROM_ALL_JOBS = 10
 #: A code version records whether a trial has shown that the games of its evaluation differ.
 VARIETY_CHECKS = 10

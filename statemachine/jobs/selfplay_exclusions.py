@@ -1,7 +1,7 @@
 """Excludes a node with deviating games from a config, and readmits it.
 
 The leader decides which nodes deviate, because that needs floating-point arithmetic. The files of an excluded node stay
-stored, but they are marked, and the config's totals no longer include their games.
+stored, but they are marked, and the config's totals no longer include their games. Its matches are voided.
 """
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from statemachine.accounting import speed_groups, speeds, usage
+from statemachine.commands.matches import VoidMatch
 from statemachine.commands.origins import Purpose
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
 from statemachine.commands.work import CancelWork2
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import DEVIATING_GAMES, EXCLUSIONS_FROM_ALL_JOBS
-from statemachine.jobs import lifecycle, selfplay_samples
+from statemachine.jobs import lifecycle, results, selfplay_samples
 from statemachine.origins import has_purpose
 from statemachine.schema.artifacts import EXCLUDED_GAMES, EXCLUDED_SEQ, Artifact
 from statemachine.schema.jobs import Job
@@ -25,7 +26,7 @@ from statemachine.schema.work import LIVE_WORK, Work
 from statemachine.transitions import handles
 from statemachine.txn import Txn
 from statemachine.types import ReasonCode
-from statemachine.work.excluded_nodes import find_exclusion, iter_files_of_verdict
+from statemachine.work.excluded_nodes import describe_void_reason, find_exclusion, iter_files_of_verdict
 from statemachine.work.queue import cancel_work_item
 
 
@@ -49,6 +50,8 @@ def exclude_node_from_selfplay(txn: Txn, cmd: ExcludeFromSelfplay) -> bool:
     txn.selfplay_samples.delete(key)
     _forget_device_speeds(txn, verdict)
     _end_games_on_node(txn, cmd)
+    if txn.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS):
+        _void_matches_of_node(txn, verdict)
     txn.emit("SelfplayNodeExcluded", cmd.peer, config=cmd.config, games=str(games), reason=cmd.reason)
     return True
 
@@ -65,6 +68,21 @@ def _end_games_on_node(txn: Txn, cmd: ExcludeFromSelfplay) -> None:
             cancel_work_item(txn, CancelWork2(item.work, reason, code=ReasonCode.OTHER))
         elif ends_all_games and job.work_type == "evaluation":
             lifecycle.mark_lost(txn, job, reason)
+
+
+def _void_matches_of_node(txn: Txn, verdict: SelfplayVerdict) -> None:
+    """Take the node's matches out of the ratings and the verdicts.
+
+    Voiding is final, so the matches from before any other node played the config stay: nothing contradicts them, and
+    they can be the config's whole history.
+    """
+    other_rows = (row for row in txn.selfplay_samples.rows.values() if row.config == verdict.config)
+    first_times_ms = (min(row.first_at_ms, row.samples[0].granted_at_ms) for row in other_rows)
+    after_ms = max(verdict.after_ms, min(first_times_ms, default=txn.now_ms))
+    root_config, reason = txn.state.index.root_config(verdict.config), describe_void_reason(verdict)
+    node_matches = (row for row in txn.matches.rows.values() if row.peer == verdict.node and row.config == root_config)
+    for name in [match.match for match in node_matches if match.at_ms > after_ms]:
+        results.void_match(txn, VoidMatch(name, reason))
 
 
 def review_selfplay_result(txn: Txn, work: Work, job: Job, run_ms: int) -> None:

@@ -35,6 +35,10 @@ def find_exclusion(state: State, work_type: str, config: str, node: str) -> Self
     return row if row is not None and row.standing is NodeStanding.EXCLUDED else None
 
 
+def describe_void_reason(verdict: SelfplayVerdict) -> str:
+    return f"the node is excluded from {verdict.config}"
+
+
 def is_node_in_service(state: State, node: str) -> bool:
     """Return whether a node or an external worker would get self-play unless it is excluded."""
     peer = state.peers.get(node)

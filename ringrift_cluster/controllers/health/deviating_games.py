@@ -20,7 +20,7 @@ from statemachine.evaluation.reviews import TwoPlayerTest, get_test_name
 from statemachine.feature_levels import DEVIATING_GAMES
 from statemachine.schema.selfplay_nodes import NodeStanding, SelfplaySample, SelfplaySamples, selfplay_node_key
 from statemachine.state import State
-from statemachine.work.excluded_nodes import find_excluded_nodes, is_node_in_service
+from statemachine.work.excluded_nodes import describe_void_reason, find_excluded_nodes, is_node_in_service
 
 #: Only the nodes that have finished a job of a config most recently are compared, so the cost of a run is bounded.
 MAX_COMPARED_NODES = 16
@@ -56,7 +56,7 @@ def void_games_of_excluded_nodes(state: State, test: TwoPlayerTest) -> list[Comm
     excluded_nodes = find_excluded_nodes(state, test.spec.config)
     matches = state.index.test_matches.get(get_test_name(test), {}).values() if excluded_nodes else ()
     return [
-        VoidMatch(match.match, f"the node is excluded from {excluded_nodes[match.peer].config}")
+        VoidMatch(match.match, describe_void_reason(excluded_nodes[match.peer]))
         for match in matches
         if match.peer in excluded_nodes and not match.voided
     ]

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from statemachine.accounting import speed_groups
 from statemachine.artifacts.game_needs import collect_needed_games_by_role
+from statemachine.commands.matches import RecordMatch
 from statemachine.commands.origins import Purpose
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay, ReadmitToSelfplay
@@ -188,6 +189,50 @@ def test_excluded_node_loses_the_jobs_of_a_config_and_its_branches(
         cluster.assert_refused(assign_work(work_type, "a"), Code.INELIGIBLE, "a", config)
     cluster.apply_steps(add_work("unrelated", "evaluation", config="other"), assign_work("unrelated", "a"))
     cluster.apply_steps(ReadmitToSelfplay("a"), assign_work("training", "a"))
+
+
+def record_matches(cluster: PlayingCluster, node: str, *names: str, config: str = CONFIG) -> None:
+    cluster.advance_time(1_000)
+    result = replace(TWO_WON_PAIRS, a="heuristic", b="random")
+    cluster.apply_steps(*(RecordMatch(name, config, result, node) for name in names))
+
+
+def list_rated_matches(cluster: PlayingCluster) -> set[str]:
+    names = {match.match for match in cluster.state.matches.values() if not match.voided}
+    assert sum(standing.matches for standing in cluster.state.standings.values()) == len(names)
+    return names
+
+
+@pytest.mark.parametrize("deviating_config", [CONFIG, BRANCH])
+def test_matches_of_an_excluded_node_leave_the_ratings(cluster: PlayingCluster, deviating_config: str) -> None:
+    cluster.start_branch()
+    cluster.apply_steps(define_game_config("other"))
+    cluster.play("good", config=deviating_config)
+    record_matches(cluster, "bad", "sound")
+    sound_at_ms = cluster.now_ms
+    record_matches(cluster, "bad", "spoiled")
+    record_matches(cluster, "bad", "spoiled-in-branch", config=BRANCH)
+    record_matches(cluster, "bad", "other-config", config="other")
+    record_matches(cluster, "good", "other-node")
+    cluster.play("bad", config=deviating_config)
+    cluster.apply_steps(replace(EXCLUDE, config=deviating_config, after_ms=sound_at_ms))
+    assert list_rated_matches(cluster) == {"sound", "other-config", "other-node"}
+
+
+@pytest.mark.parametrize(
+    ("level", "rated_matches"),
+    [(EXCLUSIONS_FROM_ALL_JOBS - 1, {"alone", "compared"}), (SUPPORTED_FEATURE_LEVEL, {"alone"})],
+)
+def test_matches_from_before_any_other_node_played_stay_rated(level: int, rated_matches: set[str]) -> None:
+    cluster = PlayingCluster(level=level)
+    cluster.add_players("good", "bad")
+    cluster.play("bad")
+    record_matches(cluster, "bad", "alone")
+    slow_job = cluster.start_selfplay("good")
+    record_matches(cluster, "bad", "compared")
+    cluster.finish_selfplay(slow_job)
+    cluster.apply_steps(EXCLUDE)
+    assert list_rated_matches(cluster) == rated_matches
 
 
 def test_external_worker_is_excluded_too(cluster: PlayingCluster) -> None:

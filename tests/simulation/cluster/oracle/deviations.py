@@ -129,7 +129,20 @@ class DeviationOracle:
         if deleted_files := self._files_before_exclusion - self._world.state.artifacts.keys():
             self._report(f"the exclusion of {node} has deleted {len(deleted_files)} files")
         self._banned_files |= self._spoiled_files.get((key, node), set())
+        self._check_ratings(key, node)
         self._results[key].pop(node, None)
+
+    def _check_ratings(self, key: str, node: str) -> None:
+        """No match may count that the node has played since both its defect and another node's games were visible."""
+        state, results_by_node = self._world.state, self._results[key]
+        spoiled_ends_ms = [result.finished_at_ms for result in results_by_node[node][-MIN_JOBS:] if result.defect]
+        other_ends_ms = [row.first_at_ms for row in state.selfplay_samples.values() if row.config == key]
+        if not spoiled_ends_ms or not other_ends_ms or not state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS):
+            return
+        since_ms = max(min(spoiled_ends_ms), min(other_ends_ms))
+        for match in state.matches.values():
+            if (match.peer, match.config, match.voided) == (node, key.partition(".")[0], "") and match.at_ms > since_ms:
+                self._report(f"the ratings count {match.match}, although {node} is excluded from {key}")
 
     def _check_window(self, item: Work) -> None:
         files = filter(None, map(self._world.state.artifacts.get, item.reads))

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from statemachine.commands import Command
 from statemachine.commands.matches import VoidMatch, VoidNodeMatches
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.feature_levels import EXPIRING_DETAILS
 from statemachine.schema.job_times import JobTime
 from statemachine.schema.jobs import Job
@@ -34,7 +35,7 @@ class ExpiryOracle:
         self._summed_ms: dict[str, int] = {}
 
     def _observe_command(self, command: Command) -> None:
-        if isinstance(command, VoidMatch | VoidNodeMatches):
+        if isinstance(command, VoidMatch | VoidNodeMatches | ExcludeFromSelfplay):
             self._check_matches()  # A match could be voided and expire between two checks.
 
     def check_details(self) -> None:

@@ -12,6 +12,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.origins import Purpose
 from statemachine.commands.reviews import ExcludeNode
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.commands.work import AddWork
 from statemachine.models.gate_role import has_played_gating_games
 from statemachine.models.trends import get_trend
@@ -80,7 +81,7 @@ class LearningOracle:
                 self._check_verdict(state.gauntlets[name])
             case AddWork(work=name, work_type="training") if not is_from_user(state.work[name]):
                 self._check_head(state.work[name])
-            case VoidNodeMatches():
+            case VoidNodeMatches() | ExcludeFromSelfplay():
                 self._head_elos.clear()  # The measurement of the trend starts again.
             case ExcludeNode(test=name) if name in state.gauntlets:
                 self._head_elos.pop(state.gauntlets[name].spec.config, None)  # This also voids games.

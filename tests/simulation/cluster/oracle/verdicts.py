@@ -18,6 +18,7 @@ from statemachine.commands.models import RefuseModel
 from statemachine.commands.origins import Purpose
 from statemachine.commands.plans import AbandonPlan, EndPlan, ForfeitMatch
 from statemachine.commands.reviews import ExcludeNode, RecheckVerdict
+from statemachine.commands.selfplay_nodes import ExcludeFromSelfplay
 from statemachine.evaluation.abtests import build_sprt_for_plan
 from statemachine.evaluation.reviews import TwoPlayerTest, find_two_player_test, get_review, get_test_name
 from statemachine.evaluation.sprt import build_gauntlet_sprt
@@ -81,7 +82,7 @@ class VerdictOracle:
                 self._report(f"a player forfeited the A/B test {name}")
             case ExcludeNode(test=name, peer=node):
                 self._check_exclusion(name, node)
-            case VoidNodeMatches():
+            case VoidNodeMatches() | ExcludeFromSelfplay():
                 self._has_voided_games = True
             case RecheckVerdict(test=name, withdraw=True):
                 self._world.record_event("withdrawal", name)
