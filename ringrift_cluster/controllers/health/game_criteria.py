@@ -10,6 +10,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from statistics import median
 
 from executors.text.plurals import format_count
@@ -27,6 +28,8 @@ OUTCOME_SHIFT, OUTCOME_SHIFT_ACROSS_DEVICES = 0.4, 0.7
 MIN_EVIDENCE = 25
 #: The other nodes must have played this many games together.
 MIN_OTHER_GAMES = 32
+#: This many pairs of successive jobs show how much the jobs of one model vary.
+MIN_PAIRS = 8
 #: The ratio of two speeds that is gross, and the same against a single other node.
 SPEED_RATIO, LONE_SPEED_RATIO = 15, 20
 #: A node that has more cores, or fewer jobs on its GPU, may be faster by this multiple of its advantage.
@@ -110,7 +113,9 @@ class _GameProperty(Criterion):
         others = [job for group in groups for job in group]
         if _count_games(others) < MIN_OTHER_GAMES or (self._rate(jobs, others) or 0) < 1:
             return ""
-        if self._measure_difference([jobs, others]) < MIN_EVIDENCE * self._estimate_dispersion(groups):
+        # The groups can be single jobs, which show no variation.
+        dispersion = max(map(self._estimate_dispersion, (groups, self._pair_successive_jobs(jobs, accusers))))
+        if self._measure_difference([jobs, others]) < MIN_EVIDENCE * dispersion:
             return ""
         return self._format_figures(jobs, others, _format_other_nodes(accusers))
 
@@ -119,8 +124,16 @@ class _GameProperty(Criterion):
         pooled = [job for group in groups for job in group]
         return sum(map(self._compute_log_likelihood, groups)) - self._compute_log_likelihood(pooled)
 
+    def _pair_successive_jobs(self, jobs: Jobs, accusers: Sequence[Player]) -> Sequence[Jobs]:
+        """Pair the accusers' jobs that have the counts of `jobs`. Two models form a pair only if pairs are scarce."""
+        pairs: list[tuple[SelfplaySample, SelfplaySample]] = []
+        for witness in accusers:
+            pairs += pairwise(job for job in witness.row.samples if self._rate(jobs, [job]) is not None)
+        same_task_pairs = [(first, second) for first, second in pairs if first.task == second.task]
+        return same_task_pairs if len(same_task_pairs) >= MIN_PAIRS else pairs
+
     def _estimate_dispersion(self, groups: Sequence[Jobs]) -> float:
-        """Return how much more the jobs of one node and model vary than independent games would, at least 1.
+        """Return how much more the jobs of each group vary than independent games would, at least 1.
 
         The games of a job can share an opening, and then count for less than their number.
         """

@@ -310,6 +310,28 @@ def test_games_that_repeat_within_a_job_count_for_less() -> None:
     assert cluster.excluded_nodes == []
 
 
+@pytest.mark.system
+@pytest.mark.parametrize("draw_game", [draw_normal_game, draw_bimodal_game])
+@pytest.mark.parametrize("model_s", [1, 2])
+@pytest.mark.parametrize("seed", [1, 5])
+def test_repeated_games_are_noticed_although_few_jobs_share_a_model(
+    draw_game: GameDrawer, model_s: int, seed: int
+) -> None:
+    cluster = PlayingCluster(seed=seed)
+    cluster.add_players(*HEALTHY, draw_game=draw_game, repeats_games=True, job_games=(50,), game_s=0.001)
+    cluster.run(40, model_s=model_s)
+    assert cluster.excluded_nodes == []
+
+
+@pytest.mark.parametrize("draw_game", [draw_one_move_game, draw_endless_game, draw_drawn_game])
+def test_deviating_node_is_excluded_although_each_job_has_a_new_model(draw_game: GameDrawer) -> None:
+    cluster = PlayingCluster()
+    cluster.add_players(*HEALTHY, job_games=(50,), game_s=0.001)
+    cluster.add_players("bad", draw_game=draw_game, job_games=(50,), game_s=0.001)
+    cluster.run(10, model_s=1)
+    assert cluster.excluded_nodes == ["bad"]
+
+
 @pytest.mark.parametrize(("trust", "excluded_nodes"), [(False, ["fast"]), (True, [])])
 def test_readmitted_node_is_compared_again_unless_it_is_trusted(trust: bool, excluded_nodes: list[str]) -> None:
     cluster = start_cluster()
