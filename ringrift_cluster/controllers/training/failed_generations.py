@@ -117,9 +117,12 @@ def find_delay_after_refused_models(state: State, key: str, config: GameConfig) 
 
 
 def _count_refused_models(state: State, key: str, config: GameConfig) -> int:
-    """Return the number of consecutive trained models that have failed their check, or 0 if they are too few."""
+    """Count the consecutive trained models that have failed their check under this champion. 0 if they are too few."""
+    champion = state.models.get(state.index.champions.get(key, ""))
+    since_ms = champion.promoted_at_ms if champion else 0
     entries = islice(reversed(state.index.models.get(key, ())), MAX_CHECKED_MODELS)
-    models = [state.models[digest] for _, digest in entries if state.models[digest].work]
+    recent_models = (state.models[digest] for _, digest in entries)
+    models = [model for model in recent_models if model.work and model.created_at_ms >= since_ms]
     if not config.training.is_independent or sum(map(_was_refused, models)) < MAX_REFUSED_MODELS:
         return 0
     count = 0

@@ -50,8 +50,10 @@ def is_delayed_by_refused_models(world: World, key: str) -> bool:
         is_candidate = model.status is ModelStatus.CANDIDATE
         return is_candidate and explain_baseline_check_failure(state, key, config, model.digest) != ""
 
-    # The delay starts with the newest model, whose check may be undecided. Only trained models count.
-    decided = dropwhile(is_undecided, (model for model in models if model.work))
+    # The delay starts with the newest model, whose check may be undecided. Only trained models count, and only
+    # those since the last change of the champion.
+    since_ms = max((model.promoted_at_ms for model in models if model.status is ModelStatus.CHAMPION), default=0)
+    decided = dropwhile(is_undecided, (model for model in models if model.work and model.created_at_ms >= since_ms))
     refused_models = list(takewhile(lambda model: model.evidence and model.evidence.kind == "validation", decided))
     delay_ms = REFUSAL_DELAYS_MS.get(min(len(refused_models), max(REFUSAL_DELAYS_MS)))
     if delay_ms is None or not config.training.is_independent:
