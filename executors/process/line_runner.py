@@ -9,7 +9,8 @@ gets its own `spec.json` and job ID.
 Each job has a last line, which is announced in `lines.log`. That line takes over the job's logs, `out/` and exit code,
 so the shim treats it like the program of any other job. A line becomes the last one if it is the end of the list, still
 runs when the window closes, prints much, leaves a process behind or meets a signal. So does a line that changes what a
-later line would find: the files of the project, the checkpoint directory, or the entries of the job's directory.
+later line would find: the files of the project, the Python packages, the checkpoint directory, or the entries of the
+job's directory.
 
 Like the shim, this program can outlive an upgrade, and imports only the standard library and its own directory.
 """
@@ -46,6 +47,8 @@ OUTS_DIR = "line-outs"
 #: Receives the caches and environments that lines have created in the project.
 CACHES_DIR = "line-caches"
 LAST_LINE_MARK = "last"
+#: These names equal those in `executors.packages.layers` and `executors.jobs.environment`, which cannot be imported.
+JOB_LAYER, PYTHON_VARIABLE = ".venv-job", "RINGRIFT_PYTHON"
 STREAMS = ("stdout", "stderr")
 LOG_NAMES = tuple(f"{stream}.log" for stream in STREAMS)
 #: The output that is kept in memory. Beyond it, the shim must limit the size of the logs.
@@ -72,6 +75,8 @@ class LineRunner:
         self._environment = _read_original_environment() | {b"PWD": os.fsencode(self._cwd)}
         self._journal = os.open(f"{job_dir}/{JOURNAL_FILE}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         self._job_entries = {*os.listdir(job_dir), TREES_DIR, OUTS_DIR, CACHES_DIR}
+        self._package_dirs = _find_package_dirs(job_dir)
+        self._packages = self._list_packages()
         self._readers, self._writers = zip(*(os.pipe() for _ in STREAMS), strict=True)
         self._buffers = [bytearray() for _ in STREAMS]
         self._received_signal = 0
@@ -106,7 +111,8 @@ class LineRunner:
             exit_code = _reap_line(pid, os.WNOHANG)
         if exit_code is None or exit_code >= _FIRST_SIGNAL_EXIT_CODE or _has_children() or not self._may_continue():
             self._hand_job_to_line(pid, exit_code)
-        if self._has_line_written_to_job_dir() or not self._move_new_files_of_tree(name):
+        has_changed_job = self._has_line_written_to_job_dir() or self._list_packages() != self._packages
+        if has_changed_job or not self._move_new_files_of_tree(name):
             self._hand_job_to_line(pid, exit_code)
         while self._read_output(0):
             pass
@@ -163,6 +169,10 @@ class LineRunner:
         new_entries = set(os.listdir(self._job_dir)) - self._job_entries
         return bool(_list_names(f"{self._job_dir}/checkpoint")) or not all(map(_NODE_FILE.fullmatch, new_entries))
 
+    def _list_packages(self) -> set[str]:
+        """An installation or an upgrade adds an entry to the job's layer, whose base no installer changes."""
+        return {name for path in self._package_dirs for name in _list_names(path)} - {"__pycache__"}
+
     def _move_new_files_of_tree(self, name: str) -> bool:
         """Restore the job's copy of a project. Return False, and move nothing, if moving new files cannot do that."""
         new_paths = self._tree_changes.find_new_paths()
@@ -217,6 +227,15 @@ def _read_original_environment() -> dict[bytes, bytes]:
     """Python changes LC_CTYPE in its own environment, which would make a line differ from one that runs alone."""
     with open("/proc/self/environ", "rb") as file:
         return dict(entry.partition(b"=")[::2] for entry in file.read().split(b"\0") if entry)
+
+
+def _find_package_dirs(job_dir: str) -> list[str]:
+    """Return the site-packages of the job's layer, which is in the job's directory or in its copy of the project."""
+    layers = {f"{job_dir}/{JOB_LAYER}"}
+    if (python := os.environ.get(PYTHON_VARIABLE, "")).startswith(f"{job_dir}/"):
+        layers.add(os.path.dirname(os.path.dirname(python)))
+    names = ((layer, name) for layer in layers for name in _list_names(f"{layer}/lib") if name.startswith("python"))
+    return [f"{layer}/lib/{name}/site-packages" for layer, name in names]
 
 
 def _reap_line(pid: int, options: int) -> int | None:

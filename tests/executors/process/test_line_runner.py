@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from executors.jobs.environment import PYTHON_VARIABLE
+from executors.packages import layers
 from executors.process import line_runner
 from executors.results import sweep_lines
 
@@ -80,3 +82,16 @@ def test_new_files_and_repositories_go_to_their_own_line(tmp_path: Path):
 def test_a_line_whose_changes_cannot_be_undone_is_the_last_of_its_job(tmp_path: Path, text: str):
     journal = run_lines_in_project(tmp_path, ["true", text, "true"])
     assert (len(journal.entries), journal.is_closed) == (1, True)
+
+
+@pytest.mark.parametrize("place", [layers.JOB_LAYER, "tree/.venv"])
+@pytest.mark.parametrize(("entry", "shared_lines"), [("new-1.0.dist-info", 1), ("__pycache__", 3)])
+def test_a_line_that_installs_a_package_is_the_last_of_its_job(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str, entry: str, shared_lines: int
+):
+    layers.create_layer(Path(sys.prefix), tmp_path / place)
+    if place != layers.JOB_LAYER:
+        monkeypatch.setenv(PYTHON_VARIABLE, f"{tmp_path}/{place}/bin/python")
+    (packages,) = (tmp_path / place).glob("lib/*/site-packages")
+    journal = run_lines_in_project(tmp_path, ["true", f"mkdir '{packages}/{entry}'", "true"])
+    assert len(journal.entries) == shared_lines
