@@ -163,7 +163,8 @@ def run_stage_trials(
         except (TrialError, BuildFailed, OSError) as error:
             return StageResult(stage.name, stage.template, str(error))
         files = list_trial_output_files(stage, report, trial.folder.path)
-        if problem := describe_trial_failure(stage, report) or _check_stage_outputs(stage, project, files):
+        problem = describe_trial_failure(stage, report) or _check_stage_outputs(stage, project, files)
+        if problem := problem or _check_training_state(stage, files):
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         file = select_main_output_path(stage.name, files)
         seconds = report.seconds
@@ -262,6 +263,16 @@ def _check_stage_outputs(stage: ProjectStage, project: Project, files: Sequence[
             "self-play games; choose another kind in `outputs`, such as `rows`"
         )
     return ""
+
+
+def _check_training_state(stage: ProjectStage, files: Sequence[TrialOutputFile]) -> str:
+    """Return an error if a trainer with state has saved none. The initial stage may leave that to the trainer."""
+    if stage.name != "training" or not stage.program.state or select_paths_by_kind(files, TRAINING_STATE):
+        return ""
+    return (
+        "the command left no file in {state}, so every training job would start without state; save the state there "
+        "before the program exits, or remove {state} from the command"
+    )
 
 
 def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:

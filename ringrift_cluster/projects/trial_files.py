@@ -99,8 +99,6 @@ def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
                 f"warning: [{name}] produced {len(models)} models, and each becomes a candidate, from {models[0].name} "
                 f"to {models[-1].name}; to test only the last one, narrow the pattern in `outputs`"
             )
-    if any(stage.program.state for stage in chain) and not select_paths_by_kind(outputs["training"], TRAINING_STATE):
-        yield "warning: [training] left no file in {state}, so every training job starts without state"
 
 
 def _build_hint_for_unused_outputs(name: str, reader: ProjectStage | None) -> str:

@@ -138,6 +138,16 @@ def test_a_stage_cannot_feed_its_output_back_into_the_training_window(tmp_path: 
     assert [result.stage for result in results if result.problem] == ["shuffle"]
 
 
+@pytest.mark.parametrize("saving", ["true", "mkdir $state/empty", "touch $out/optimizer"])
+def test_a_trainer_that_leaves_its_state_empty_is_refused(tmp_path: Path, saving: str) -> None:
+    script = f"{SCRIPTS['train.sh']}; rm $state/seen; {saving}"
+    results = tried(
+        load(tmp_path, FILE.replace("init.sh {out}", "init.sh {out} {state}"), train=script), tmp_path / "r"
+    )
+    assert [name for name, result in results.items() if result.problem] == ["training"]
+    assert "{state}" in results["training"].problem
+
+
 def test_unread_files_and_several_models_cause_warnings(tmp_path: Path) -> None:
     project = load(tmp_path, FILE.replace("{each:data}", "{data}"))
     names = {
