@@ -23,9 +23,7 @@ def remove_games(
         str, Option(help="With --node, remove only files newer than this age: 90s, 30m, 12h or 7d.", requires="--node")
     ] = "",
     reason: Reason = "",
-    yes: Annotated[
-        bool, Option("--yes", "-y", "--force", help="With --node, do not ask for confirmation.", requires="--node")
-    ] = False,
+    yes: Annotated[bool, Option("--yes", "-y", "--force", help="With --node, do not ask for confirmation.")] = False,
 ) -> None:
     """Permanently remove game files.
 

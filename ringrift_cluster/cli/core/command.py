@@ -108,6 +108,9 @@ class Command(click.Command):
         if self._watchable and self._dataclass_parameters:
             help_text = "Refresh every 2 seconds until interrupted."
             params.append(click.Option(["--watch", "-w"], is_flag=True, help=help_text))
+        if not any("--yes" in param.opts for param in params):
+            # A script need not know which commands ask for confirmation.
+            params.append(click.Option(["--yes", "-y"], is_flag=True, hidden=True, expose_value=False))
         return params
 
     def _build_alternative_config_parameter(self, params: list[click.Parameter]) -> list[click.Parameter]:

@@ -57,6 +57,29 @@ def test_an_alias_runs_its_command(typed: str, standard: str, invoked: list[clic
     assert (first.command, first.params) == (second.command, second.params)
 
 
+@pytest.mark.parametrize("flag", ["--yes", "-y"])
+def test_every_command_accepts_yes(flag: str) -> None:
+    for path in filter(None, PATHS):
+        command = find_command_at(path)
+        if not isinstance(command, click.Group) or command.invoke_without_command:
+            context = click.Context(command, **app.context_settings)
+            values, remaining_words, _ = command.make_parser(context).parse_args([flag])
+            assert (values["yes"], remaining_words) == (True, []), path
+
+
+@pytest.mark.parametrize("line", ["status", "jobs list", "pause othello", "nodes drain gpu-1"])
+def test_yes_changes_nothing_in_a_command_without_a_question(line: str, invoked: list[click.Context]) -> None:
+    for flags in ([], ["--yes"]):
+        runner.invoke(app, [*line.split(), *flags])
+    first, second = invoked
+    assert first.params == second.params
+
+
+def test_run_leaves_a_yes_after_the_program_to_that_program(invoked: list[click.Context]) -> None:
+    runner.invoke(app, ["run", "--yes", "conda", "install", "--yes", "-y"])
+    assert ["conda", "install", "--yes", "-y"] in invoked[0].params.values()
+
+
 def test_every_alias_leads_to_a_command_and_hides_none() -> None:
     assert {alias: expand(alias) for alias in ALIASES} == ALIASES
     assert set(ALIASES.values()) <= set(PATHS)

@@ -411,6 +411,7 @@ EXEMPTIONS = [
     Exemption("artifacts register", "--name", "--dry-run", _PREVIEW),
     Exemption("artifacts purge", "--yes", "--config --kind", _WAIVER),
     Exemption("jobs cancel", "--yes", "queued", _WAIVER),
+    Exemption("games remove", "--yes", "games.jsonl", _WAIVER),
     Exemption("fleet uninstall", "--yes", "m1", _WAIVER),
     Exemption("work add, search start, models add, games add", "--force", "", _WAIVER),
     Exemption("cluster raft recover", "--accept-damage", "", _WAIVER),

@@ -78,6 +78,8 @@ def choose_sample_word(option: click.Option, samples: Mapping[str, str]) -> str:
 def choose_sample_words(path: str) -> dict[str, str]:
     """Return a word for each option by label. --token exists only to refuse a secret on the command line."""
     options = [param for param in COMMANDS[path].params if isinstance(param, click.Option) and param.name != "token"]
+    # A command that asks no question accepts --yes as well.
+    options = [option for option in options if option.name != "yes" or option.expose_value]
     return {
         get_parameter_label(option): choose_sample_word(option, SAMPLES | CASES[path].samples) for option in options
     }
