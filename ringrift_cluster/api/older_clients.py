@@ -12,6 +12,8 @@ from statemachine.errors import Code
 from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 _HEADER = FEATURE_LEVEL_HEADER.encode()
+#: The newest level from before the header existed. A program without the header may know no later field.
+_LEVEL_BEFORE_HEADER = 6
 
 
 def read_client_level(call: RequestContext) -> int:
@@ -26,6 +28,11 @@ def read_client_level(call: RequestContext) -> int:
             f"send {SUPPORTED_FEATURE_LEVEL} to get all fields of this release",
         )
     return min(int(text), SUPPORTED_FEATURE_LEVEL)
+
+
+def read_writer_level(call: RequestContext) -> int:
+    """Return the level above which a write keeps the stored fields that it omits. Raises Problem."""
+    return read_client_level(call) if _HEADER in call.headers else _LEVEL_BEFORE_HEADER
 
 
 def encode_response(result: object, level: int) -> bytes:

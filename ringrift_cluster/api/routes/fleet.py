@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import JOIN, READ
-from ringrift_cluster.api.older_clients import read_client_level
+from ringrift_cluster.api.older_clients import read_writer_level
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import LATEST, read_state_per_key
 from ringrift_cluster.api.router import Router
@@ -62,5 +62,5 @@ async def download_installer(call: RequestContext) -> Response:
 async def change_machine_inventory(
     call: RequestContext, body: Annotated[MachineChanges, UnitsCheckedByRoute()]
 ) -> Outcomes:
-    plan = partial(plan_machine_change, by=body.by, client_level=read_client_level(call))
+    plan = partial(plan_machine_change, by=body.by, client_level=read_writer_level(call))
     return await commit_commands(call, await read_state_per_key(call, lambda _: body.changes, plan, LATEST))

@@ -8,7 +8,7 @@ from functools import partial
 from executors.jobs.output_patterns import describe_slow_regexes
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ
-from ringrift_cluster.api.older_clients import read_client_level
+from ringrift_cluster.api.older_clients import read_client_level, read_writer_level
 from ringrift_cluster.api.reads import LATEST, read_state
 from ringrift_cluster.api.router import Router
 from ringrift_cluster.api.writes import commit_deduplicated
@@ -50,7 +50,8 @@ async def change_setting(call: RequestContext, name: str, body: Change) -> Setti
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing. The value replaces
-    the stored one, so an omitted field returns to its default.
+    the stored one, so an omitted field returns to its default. Without the header `Ringrift-Feature-Level`, an omitted
+    field that release 0.7.0 or a later one has added, such as `stdio` or `replace_jobs`, keeps its value instead.
 
     A duration or size can be text with a unit, such as `"8h"`. A number must be in the field's range, unless it is the
     stored number.
@@ -59,7 +60,7 @@ async def change_setting(call: RequestContext, name: str, body: Change) -> Setti
     also changes `training.fixed_sizes`. The authors `adopt` and `bootstrap` are reserved for the registration of
     projects and for initial settings, which fix no sizes in this way.
     """
-    extensions, level = call.services.extensions, read_client_level(call)
+    extensions, level = call.services.extensions, read_writer_level(call)
     write = await read_state(
         call, lambda state: prepare_write(state, name, body, extensions.all_policies, level), LATEST
     )

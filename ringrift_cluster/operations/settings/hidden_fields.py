@@ -13,7 +13,6 @@ from ringrift_cluster.protocol.base import to_plain_data
 from ringrift_cluster.protocol.decoding import decode_untyped_json
 from ringrift_cluster.protocol.setting_fields import find_parent_object
 from ringrift_cluster.protocol.wire import drop_unknown_fields
-from statemachine.feature_levels import IDLE_MACHINE_RETURN
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -52,8 +51,6 @@ def restore_hidden_fields(state: State, name: str, text: str, level: int) -> str
 
     `state` must be current, because a stale replica would restore the fields of an older version.
     """
-    if level < IDLE_MACHINE_RETURN and isinstance(decode_untyped_json(text.encode()), dict):
-        text = settings_codec.drop_removed_fields(name, text)  # Such a client sends its defaults of these fields.
     if not has_refused_fields(settings_codec.GROUPS.get(name.partition("/")[0]), level):
         return text
     setting = state.settings.get(name)

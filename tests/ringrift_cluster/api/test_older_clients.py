@@ -16,7 +16,6 @@ from ringrift_cluster.protocol.wire import FEATURE_LEVEL_HEADER
 from statemachine.feature_levels import (
     BASE_LEVEL,
     GANGS,
-    IDLE_MACHINE_RETURN,
     MACHINE_DETAILS,
     NEWEST,
     STDIO_FILES,
@@ -83,8 +82,8 @@ async def test_an_older_client_keeps_a_newer_field_unless_it_names_the_field(cli
     assert (await read_setting(client, "template/toy"))["stdio"] == "pipes"
 
 
-@pytest.mark.parametrize("known", [STDIO_FILES, NEWEST, None])
-async def test_a_client_that_knows_a_field_or_states_no_level_reads_it_and_resets_it_by_omitting_it(client, known):
+@pytest.mark.parametrize("known", [STDIO_FILES, NEWEST])
+async def test_a_client_that_knows_a_field_reads_it_and_resets_it_by_omitting_it(client, known):
     default = await read_setting(client, "template/toy")
     await write_setting(client, "template/toy", TEMPLATE_WITH_FILES)
     assert (await read_setting(client, "template/toy", known))["stdio"] == "files"
@@ -145,8 +144,36 @@ async def test_an_invalid_level_is_refused_before_the_write(client, header):
     assert "template/new" not in await list_settings(client, NEWEST)
 
 
-async def test_only_an_older_client_may_send_a_removed_field(client):
-    await write_setting(client, "autoscaling", {"failed_checks": 5, "max_nodes": 7}, IDLE_MACHINE_RETURN - 1)
-    assert (await read_setting(client, "autoscaling"))["max_nodes"] == 7
+@pytest.mark.parametrize(
+    ("name", "older_fields", "later_fields"),
+    [
+        ("template/toy", {"argv": ["true"]}, {"stdio": "files"}),
+        ("retention", {}, {"pipeline_items": 12_345, "expire_details": True}),
+        ("config/toy", CONFIG, {"replace_jobs": False}),
+        ("config/toy", CONFIG, {"gate": {"stage": STAGE, "mature_games": 700}}),
+        ("config/toy", CONFIG, {"selfplay": {"stage": STAGE, "max_simulations": 300}}),
+    ],
+)
+async def test_a_write_without_the_header_keeps_the_later_fields_that_it_omits(
+    client, name, older_fields, later_fields
+):
+    await write_setting(client, name, older_fields)
+    default = await read_setting(client, name, None)
+    await write_setting(client, name, older_fields | later_fields)
+    changed = await read_setting(client, name, None)
+    assert changed != default
+    await write_setting(client, name, older_fields, None)
+    assert await read_setting(client, name) == changed
+    await write_setting(client, name, default, None)
+    assert await read_setting(client, name) == default
+
+
+async def test_a_write_without_the_header_resets_the_earlier_fields_that_it_omits(client):
+    await write_setting(client, "template/toy", {"argv": ["true"], "stop_target": "main"})
+    await write_setting(client, "template/toy", {"argv": ["true"]}, None)
+    assert (await read_setting(client, "template/toy"))["stop_target"] == "group"
+
+
+async def test_a_removed_field_is_refused(client):
     response = await client.put("/settings/autoscaling", json={"value": {"failed_checks": 5}})
     assert response.json()["code"] == "invalid"
