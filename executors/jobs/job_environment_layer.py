@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from executors.jobs.environment import PYTHON_VARIABLE
 from executors.packages import layers
 from executors.packages.layers import JOB_LAYER
+from executors.process.program_start import TORCH_PLUGIN_DIR
 from executors.process.shim_client import ShimJobSpec
 from executors.process.short_tmpdir import ShortTmpdir
 
@@ -32,6 +33,7 @@ def move_job_to_own_layer(job_dir: Path, order: ShimJobSpec) -> ShimJobSpec:
         layer = job_dir / "tree" / base.relative_to(tree)
         layer.unlink()
     layers.create_layer(base, layer, (tree, job_dir / "tree") if tree else None)
+    layers.add_import_directory(layer, TORCH_PLUGIN_DIR)
 
     def move_paths(text: str) -> str:
         return text.replace(str(python), str(layer / "bin" / python.name))
@@ -45,7 +47,10 @@ def move_job_to_own_layer(job_dir: Path, order: ShimJobSpec) -> ShimJobSpec:
     if env.get("VIRTUAL_ENV") == str(base):
         env["VIRTUAL_ENV"] = str(layer)
     argv, result = tuple(map(move_paths, order.argv)), tuple(map(move_paths, order.result))
-    return replace(order, argv=argv, result=result, env=env)
+    # A script can activate another environment, where only PYTHONPATH provides the plugin. The variable defeats a
+    # default such as ${PYTHONPATH:-src}, so only the jobs that are equipped for distributed training get it.
+    keeps_python_path = not env.get("CUDA_VISIBLE_DEVICES") and "NODE_RANK" not in env
+    return replace(order, argv=argv, result=result, env=env, keeps_python_path=keeps_python_path)
 
 
 def _forbid_installations(order: ShimJobSpec, prefix: Path) -> ShimJobSpec:

@@ -88,6 +88,12 @@ def create_layer(base: Path, layer: Path, moved_tree: tuple[Path, Path] | None =
                 (packages / path.name).write_bytes(old_prefix.sub(lambda _: new_path, text))
 
 
+def add_import_directory(layer: Path, directory: str) -> None:
+    """Let a layer's interpreter import from a directory, after all packages."""
+    with (_find_site_packages(layer) / _PATH_FILE).open("a") as file:
+        file.write(f"import sys; {directory!a} in sys.path or sys.path.append({directory!a})\n")
+
+
 def create_layer_on_interpreter(python: str, layer: Path) -> None:
     """Create a layer on all packages of an interpreter, which need not be in a virtual environment."""
     result = subprocess.run([python, "-E", "-c", _DESCRIBE_INTERPRETER], capture_output=True, text=True, check=False)

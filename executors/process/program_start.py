@@ -58,7 +58,8 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
     env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     if "grace_s" in order:
         env = stop_signals.add_torchrun_variables(env, order["grace_s"], order.get("stop_target", "group"))
-    if "RINGRIFT_JOB_ID" in env:  # The installers in a project's build would take the plugin for an installed package.
+    # The installers in a project's build would take the plugin for an installed package.
+    if "RINGRIFT_JOB_ID" in env and not order.get("keeps_python_path"):
         env = add_torch_plugin(env)
     os.execvpe(argv[0], argv, env)  # noqa: S606
 

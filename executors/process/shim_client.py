@@ -68,6 +68,8 @@ class ShimJobSpec(Struct, frozen=True):
     #: The files whose writers may finish after the program has exited with 0 or one of `verdict_codes`.
     outputs: tuple[OutputPattern, ...] = ()
     verdict_codes: tuple[int, ...] = ()
+    #: Whether the shim leaves the PyTorch plugin out of PYTHONPATH, because the job's layer provides it.
+    keeps_python_path: bool = False
 
 
 class KilledWriter(Struct, frozen=True):

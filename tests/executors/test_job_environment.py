@@ -36,7 +36,7 @@ VARIABLES = {
     *("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMEXPR_NUM_THREADS", "VECLIB_MAXIMUM_THREADS"),
     *("PYTHONUNBUFFERED", "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR"),
     *("JAX_COMPILATION_CACHE_DIR", "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "RINGRIFT_JOB_CACHE"),
-    *("GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME", "PET_LOCAL_ADDR", "PYTHONPATH"),
+    *("GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME", "PET_LOCAL_ADDR"),
 }
 SPEC_FIELDS = {
     *("job", "fence", "work", "params", "inputs", "seed", "gpus", "cpu_slots", "ram_bytes"),
@@ -78,6 +78,7 @@ async def test_the_environment_of_a_job(tmp_path: Path, fields: dict[str, str], 
         "ignored_signals": [],
     }
     assert VARIABLES <= set(variables) <= {*VARIABLES, *os.environ, "LC_CTYPE"}  # Python itself can set LC_CTYPE.
+    assert variables.get("PYTHONPATH") == os.environ.get("PYTHONPATH")
     assert (variables["RINGRIFT_JOB_DIR"], variables["RINGRIFT_JOB_ID"]) == (str(folder), job.job)
     assert (variables["OMP_NUM_THREADS"], variables["CUDA_VISIBLE_DEVICES"]) == ("1", "")
     assert {"spec.json", "inputs", "out"} <= set(files)

@@ -3,7 +3,7 @@
 PyTorch's `TCPStore` has no authentication, and listens on all interfaces even for `--master-addr 127.0.0.1`. No option
 or variable changes that, but the store accepts a socket that is already bound.
 
-The shim adds this directory to the PYTHONPATH of every job, and PyTorch 2.5 or later calls the entry point in the
+A job's layer or its PYTHONPATH provides this directory, and PyTorch 2.5 or later calls the entry point in the
 `.egg-info` directory during `import torch`. That directory cannot be a `.dist-info`, which installers would mistake for
 the metadata of the wheel. This file runs in the job's interpreter, so it must work with Python 3.8.
 """

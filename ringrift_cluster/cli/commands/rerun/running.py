@@ -62,7 +62,9 @@ def _follow_log(follower: LogFollower, finished: Event) -> Iterator[bytes]:
 
 def run_attached(trial: Trial, debugger: Sequence[str], *, post_mortem: bool) -> int:
     """Run the program with this process's terminal, and return its exit code. Raises TrialError."""
-    env = add_torch_plugin({**trial.rendered.env, **_build_uv_variables(trial)})
+    env = {**trial.rendered.env, **_build_uv_variables(trial)}
+    if not trial.rendered.keeps_python_path:
+        env = add_torch_plugin(env)
     if post_mortem:
         hook_dir = trial.folder.path / "debug"
         hook_dir.mkdir()
