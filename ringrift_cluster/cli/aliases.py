@@ -19,7 +19,6 @@ ALIASES = {
     "settings get": "settings show",
     "tournament ssh run": "tournament ssh start",
     "tournament ssh status": "tournament ssh show",
-    # Installed copies of the compose.yaml of release 0.4.0 run these two commands.
     "certs": "cluster certs",
     "join-command": "nodes join-command",
 }

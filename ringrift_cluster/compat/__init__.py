@@ -8,7 +8,6 @@
 | names of fields, parameters, counts and events | `names` | mapped to the current names |
 | stored names of a setting and of a requirement | `cli_names` | mapped to the names of the CLI |
 | environment variables | `variables` | mapped to node settings |
-| `token_over` from a voter of release 0.8.0 | `token_errors` | the cause is read from the message |
 | background loops in `/status` | `loops` | mapped to the loops that replace them |
 
 This package is the lowest layer of the server. Compatibility code that belongs to another layer is outside it:

@@ -46,7 +46,7 @@ from ringrift_cluster.fleet.node_service import (
     run_command,
 )
 
-#: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
+#: Path of the pinned dependency versions inside a wheel.
 PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 #: The newest minor version of Python 3 for which onnxruntime and OpenSpiel have builds.
@@ -92,7 +92,7 @@ def _read_metadata(wheel: zipfile.ZipFile) -> str:
 
 
 def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
-    return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
+    return wheel.read(PINS_FILE).decode()
 
 
 def _find_pinned_torch_version(pins: str) -> str:

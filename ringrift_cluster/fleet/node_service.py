@@ -40,9 +40,7 @@ START = """#!/bin/sh
 # Starts the node. The path of the release is resolved, so that what runs keeps its files when the link moves.
 cd "$(dirname "$0")" || exit 1
 release=$(readlink -f current)
-# A rollback or a restore can select a release before 0.4.0, which has another name for the option.
-case ${release##*/} in 0.[1-3].*) option=--config ;; *) option=--config-file ;; esac
-exec "$release/bin/python" -X utf8 -m ringrift_cluster serve $option node.toml
+exec "$release/bin/python" -X utf8 -m ringrift_cluster serve --config-file node.toml
 """
 KEEP = """#!/bin/sh
 # Starts the node, and starts it again after a failure. Exit codes 2, 70, 130 and 143 are no such failure.

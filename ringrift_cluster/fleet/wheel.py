@@ -73,9 +73,21 @@ def find_or_build_wheel(source: str) -> Wheel:
 
     Raises WheelUnavailable.
     """
-    path = Path(source).expanduser()
     if not source:
         return build_wheel_from_running_code()
+    wheel = _read_or_build_wheel(source)
+    if is_release_too_old(wheel.version):
+        raise WheelUnavailable(f"cannot deploy release {wheel.version}; name 0.5.0 or later, or install it by hand")
+    return wheel
+
+
+def is_release_too_old(version: str) -> bool:
+    """Return whether a release lacks the commands with which `fleet` starts and restores a node."""
+    return re.match(r"0\.[0-4]\.", version) is not None
+
+
+def _read_or_build_wheel(source: str) -> Wheel:
+    path = Path(source).expanduser()
     if source.endswith(".whl") or path.is_file():
         if not _NAME.fullmatch(path.name):
             raise WheelUnavailable(

@@ -14,7 +14,7 @@ from statemachine.settings.game_configs import GameConfig
 def keep_registered_player_count(settings: Settings, key: str, config: GameConfig) -> GameConfig:
     """Return a project's config with the players that it has in the cluster, unless its name has a suffix such as _3p.
 
-    Releases up to 0.4.0 also read the number from a name such as `ludo_4`.
+    A stored config can have the number that a release up to 0.4.0 read from a name such as `ludo_4`.
     """
     registered_config = find_registered_config(settings, key, config)
     if registered_config is None or parse_config_key(key):

@@ -6,13 +6,13 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ringrift_cluster.protocol.base import Outcome, Scalar, View
+from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.conditions import PlayingConditions
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from ringrift_cluster.protocol.reviews import VerdictReview
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
 from ringrift_cluster.protocol.writes import Post, Write
-from statemachine.types import GauntletId, Scope, Short, Text
+from statemachine.types import GauntletId, Scope, Text
 
 #: The smallest Elo difference that a two-sided test detects by default.
 DEFAULT_ELO = 35
@@ -141,10 +141,6 @@ class AbTestGames(ExternalGameResults, Write[Outcome], frozen=True, kw_only=True
     )
 
     test_id: GauntletId
-    #: Accepted for compatibility with older scripts, but not stored.
-    game_length: int = 0
-    #: Accepted for compatibility with older scripts, but not stored.
-    metadata: dict[Short, Scalar] = {}
 
 
 class AbTestCancel(Write[Outcome], frozen=True):

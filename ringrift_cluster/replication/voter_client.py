@@ -18,7 +18,6 @@ from executors.storage.download import (
     get_response_offset_and_stream,
 )
 from executors.storage.errors import BlobError, FileTooLarge
-from ringrift_cluster.compat.token_errors import extract_stored_token_end
 from ringrift_cluster.connections.voters import (
     CONNECT_TIMEOUT_S,
     VoterConnection,
@@ -28,7 +27,6 @@ from ringrift_cluster.connections.voters import (
 )
 from ringrift_cluster.protocol.http_errors import describe_error
 from ringrift_cluster.protocol.problems import Problem, ProblemDocument, decode_problem_document
-from ringrift_cluster.protocol.token_ends import get_token_end
 from ringrift_cluster.replication import compressed_snapshots, protocol
 from statemachine.errors import UNDECODABLE
 
@@ -168,8 +166,7 @@ def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> V
     Only an expired or revoked token is fatal. After any other error, another voter may accept the request.
     """
     if problem.code == "token_over":
-        token_end = problem.token_end or get_token_end(extract_stored_token_end(problem.detail))
-        return TokenNoLongerValid(problem.code, problem.detail, token_end=token_end)
+        return TokenNoLongerValid(problem.code, problem.detail, token_end=problem.token_end)
     return VoterFailed(describe_voter_error(voter, status, problem))
 
 

@@ -31,8 +31,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long("test-upgrade"), WITHOUT_SYS
 
 #: Release 0.9.0.
 PREVIOUS_COMMIT = "ce48944"
-#: A release below the minimum level. The default is 0.3.0, which lacks the present names of commands and options.
-OLD_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "8facab5"
+#: A release below the minimum level. The default is 0.5.0, the oldest to which `fleet` can go back.
+OLD_COMMIT = os.environ.get("RINGRIFT_TEST_UPGRADE_FROM") or "8e63233"
 #: Releases before 0.9.0 were installed with this version, so an upgrade also changes a node's Python.
 EARLIER_PYTHON = os.environ.get("RINGRIFT_TEST_PYTHON311") or "python3.11"
 UPDATE = ("fleet", "update", "--restart")

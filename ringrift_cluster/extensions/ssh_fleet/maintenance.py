@@ -8,7 +8,6 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import re
 import shutil
 import socket
 import ssl
@@ -229,13 +228,11 @@ class NodeMaintenanceHandler(NodeInstallation):
     ) -> dict[str, Any]:
         """Restore the uploaded backup as the cluster of `voter`. If that fails, the old Raft log stays in place."""
         backup, data_dir = self.folder / UPLOADED_BACKUP, self._get_data_dir()
-        # The way back from an upgrade can use a release before 0.5.0, which has no command group `cluster`.
-        command = ["restore"] if re.match(r"0\.[1-4]\.", release) else ["cluster", "restore"]
         with lock_installation(self.folder):
             archive = self.stop_node({}, archive_log=True)["archive"]
             try:
                 options = ("--data-dir", str(data_dir), "--cluster", voter, "--tls")
-                self._run_release_command(release, *command, str(backup), *options)
+                self._run_release_command(release, "cluster", "restore", str(backup), *options)
             except (ServiceFailed, OSError):
                 if archive and not (data_dir / "raft").exists():
                     publish_directory(Path(archive), rename_to=data_dir / "raft")

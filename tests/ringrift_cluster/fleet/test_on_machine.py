@@ -240,6 +240,15 @@ def test_a_folder_that_python_cannot_use_is_refused(tmp_path: Path, root: str, n
         NodeInstallation(root if root[0] == "~" else str(tmp_path / root), name)
 
 
+def test_a_release_that_fleet_cannot_start_is_refused(tmp_path: Path) -> None:
+    paths = [tmp_path / f"ringrift_cluster-{version}-py3-none-any.whl" for version in ("0.4.0", "0.5.0", "0.10.0")]
+    for path in paths:
+        path.touch()
+    with raises_with(WheelUnavailable, "0.4.0"):
+        wheel.find_or_build_wheel(str(paths[0]))
+    assert [wheel.find_or_build_wheel(str(path)).version for path in paths[1:]] == ["0.5.0", "0.10.0"]
+
+
 @pytest.mark.system
 def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
     made = wheel_of("1.0")

@@ -193,9 +193,7 @@ async def test_a_test_of_two_players_says_who_is_stronger_and_by_how_much(
     )
     assert (made["status"], made["games"], made["target_games"]) == ("running", 0, 1_000)
     assert made["elo_low"] < -300 < 300 < made["elo_high"]
-    await post(
-        client, "/abtest/result", test_id="ab", game_id="m0", winner="model_b", game_length=40, metadata={"x": 1}
-    )
+    await post(client, "/abtest/result", test_id="ab", game_id="m0", winner="model_b")
     await post(client, "/abtest/result", test_id="ab", game_id="m1", wins_a=10, wins_b=48, draws=1)
     seen = (await client.get("/abtest/status")).json()
     assert (seen["wins_a"], seen["draws"], seen["wins_b"], seen["games"]) == (10, 1, 49, 60)

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import json
 from pathlib import Path
 
-import httpx
 import pytest
 from msgspec import structs
 
 from ringrift_cluster.protocol.token_ends import TokenEnd
-from ringrift_cluster.replication.follower_replica import FollowerReplica
-from ringrift_cluster.replication.options import FollowerConfig
 from statemachine.cluster import tokens
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
@@ -31,8 +27,7 @@ CAUSES = [
 
 
 @pytest.mark.parametrize(("ended", "code"), CAUSES)
-async def test_a_voter_sends_the_cause_as_a_code(tmp_path: Path, monkeypatch, ended: str, code: TokenEnd) -> None:
-    monkeypatch.delattr("ringrift_cluster.replication.voter_client.extract_stored_token_end")
+async def test_a_voter_sends_the_cause_as_a_code(tmp_path: Path, ended: str, code: TokenEnd) -> None:
     cluster = FakeVoterGroup(tmp_path, token="root")
     commands = [CreateToken("node:f", Scope.NODE, hashlib.sha256(b"own").hexdigest(), "f"), RevokeToken("node:f", "")]
     await cluster.leader.propose([encode_command(command) for command in commands])
@@ -42,18 +37,3 @@ async def test_a_voter_sends_the_cause_as_a_code(tmp_path: Path, monkeypatch, en
     async with run_follower(cluster, tmp_path / "f", token="own") as replica:
         await wait_within_deadline(lambda: replica.status().halted is not None)
         assert replica.halt_code == code
-
-
-@pytest.mark.parametrize(("ended", "code"), CAUSES)
-async def test_the_cause_is_read_from_the_message_of_release_0_8(tmp_path: Path, ended: str, code: TokenEnd) -> None:
-    problem = {"code": "token_over", "detail": f"token 'node:f' is no longer valid: {ended}"}
-    transport = httpx.MockTransport(
-        lambda request: httpx.Response(401, stream=httpx.ByteStream(json.dumps(problem).encode()))
-    )
-    async with httpx.AsyncClient(transport=transport) as http:
-        replica = await FollowerReplica.start(
-            FollowerConfig(node_id="f", voters={"a": "http://a"}, data_dir=tmp_path), http
-        )
-        await wait_within_deadline(lambda: replica.status().halted is not None)
-        await replica.stop()
-    assert replica.halt_code == code

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -82,23 +82,6 @@ def describe_replaced_requirements(
                 f"config/{key} overrides the project's requirements for {list_stage_names(assignments)}; to apply "
                 f"the project's, run `ringrift-node settings change config/{key} {' '.join(assignments.values())}`"
             )
-
-
-def describe_lost_requirements(checkout: Path, requirements: Iterable[StageRequirements]) -> list[str]:
-    """Return a warning if a config replaces declared requirements by none, as releases up to 0.4.0 did without GPUs."""
-    stages = [
-        entry.stage
-        for entry in requirements
-        if entry.needs != entry.declared and entry.needs == Needs(nodes=entry.declared.nodes)
-    ]
-    if not stages:
-        return []
-    return [
-        (
-            f"the requirements that {FILE} declares for {list_stage_names(stages)} are not in effect; to apply them, "
-            f"run `{_format_add_command(checkout)} --gpus`"
-        )
-    ]
 
 
 def describe_requirements_lost_by_item(

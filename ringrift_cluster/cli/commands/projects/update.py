@@ -24,7 +24,6 @@ from ringrift_cluster.cli.commands.projects.registration_trials import (
     download_champion,
     recheck_game_variety,
 )
-from ringrift_cluster.cli.commands.projects.requirement_output import describe_lost_requirements
 from ringrift_cluster.cli.commands.projects.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.projects.versions import download_selected_lock, publish_code_version
 from ringrift_cluster.cli.core.command import get_extensions
@@ -144,9 +143,6 @@ def update_project(
             if is_new:
                 notes += describe_running_tests(client, configs)
                 notes += [] if is_varied or was_varied else describe_unchecked_evaluation(local_project)
-            if (local_project.checkout / project.FILE).is_file():
-                stages = setting_changes.read_project_requirements(current_settings, name)
-                notes += describe_lost_requirements(local_project.checkout, stages)
             call.emit(ProjectUpdateResult(name, packed.version, is_new, notes), _format_update_result)
             return None
     if changed and not call.as_json:

@@ -6,7 +6,6 @@ other nodes. Both perform only the missing steps of an interrupted restore; see 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -43,6 +42,7 @@ from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.saved_inventory import save_inventory
 from ringrift_cluster.fleet.token_files import create_operator_token
+from ringrift_cluster.fleet.wheel import is_release_too_old
 from ringrift_cluster.raft.backup_archive import decompress_stream, measure_uncompressed_bytes
 from ringrift_cluster.security.secret_text import generate_secret
 
@@ -179,13 +179,12 @@ def begin_restore(
 
 
 def _abort_if_node_release_is_too_old(plan: RestorePlan) -> None:
-    """Abort if a node would start with a release that deletes the files that are newer than the backup."""
     names = [*(target.name for target, _ in plan.voters), *(target.name for target in plan.followers)]
-    outdated = [name for name in names if re.match(r"0\.[0-3]\.", plan.installations[name]["release"])]
+    outdated = [name for name in names if is_release_too_old(plan.installations[name]["release"])]
     if outdated:
         raise OperationAbortedError(
-            f"a release before 0.4.0 is installed on {', '.join(outdated)}, and would delete the models and games that"
-            " are newer than the backup; pass a newer release with --to. Nothing was changed."
+            f"a release before 0.5.0 is installed on {', '.join(outdated)}; pass a newer release with --to. Nothing"
+            " was changed."
         )
 
 
