@@ -29,8 +29,6 @@ from statemachine.settings.templates import Template
 
 #: Maximum numbers of concurrent engines, pending move requests, and responses cached for clients that retry.
 MAX_PROGRAMS, MAX_PENDING_REQUESTS, MAX_CACHED_RESULTS = 2, 16, 16
-#: An engine that has been idle for this long may be replaced by the engine of another model.
-REPLACEABLE_AFTER_S = 30.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.play", "{config}", "{model}"))
 
 
@@ -46,9 +44,9 @@ class _RunningEngine(Struct):
     params: dict[str, str]
     request_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def is_idle_enough_to_replace(self, now_s: float) -> bool:
-        """Return whether this engine is idle and may be replaced by the engine of another model."""
-        return not self.request_lock.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
+    def get_replacement_rank(self) -> tuple[bool, float]:
+        """Return a sort key that puts the engine that has been idle longest first."""
+        return self.request_lock.locked(), self.program.used_s
 
 
 class PlayEnginePool:
@@ -94,7 +92,7 @@ class PlayEnginePool:
             return await asyncio.to_thread(running.program.play_model_moves, moves, player)
 
     async def _get_or_start_engine(self, model: str) -> _RunningEngine:
-        """Return a model's engine, starting it if necessary. Raises EngineResponseError and TooManyPlayRequests."""
+        """Return a model's engine, starting it if necessary. Raises EngineResponseError."""
         resources = self._resources
         try:
             stage_program = await resources.replica.read(
@@ -130,16 +128,16 @@ class PlayEnginePool:
         return self._running[model]
 
     async def _free_engine_slot(self, model: str) -> None:
-        """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
-        now_s = self._resources.clock.boot_s()
+        """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine.
+
+        That ends no game, because each request contains all moves.
+        """
         other_models = [name for name, engine in self._running.items() if name != model and engine.program.is_running]
         to_stop = [name for name in self._running if name not in other_models]
         if len(other_models) >= MAX_PROGRAMS:
-            least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
-            if not self._running[least_recent].is_idle_enough_to_replace(now_s):
-                raise TooManyPlayRequests(f"users are already playing against {MAX_PROGRAMS} other models on this node")
-            to_stop.append(least_recent)
+            to_stop.append(min(other_models, key=lambda name: self._running[name].get_replacement_rank()))
         for name in to_stop:
-            program = self._running.pop(name).program
-            program.close()
+            async with self._running[name].request_lock:  # The requests that have the engine get their moves first.
+                program = self._running.pop(name).program
+                program.close()
             await asyncio.to_thread(program.wait_for_exit)

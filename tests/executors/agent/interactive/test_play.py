@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayEnginePool, TooManyPlayRequests
+from executors.agent.interactive.play import MAX_PROGRAMS, PlayEnginePool
 from executors.agent.program_secrets import ProgramSecrets
 from executors.engines.protocol import BadMove, EngineResponseError
 from statemachine.types import Needs
@@ -56,15 +56,16 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
     made.close()
 
 
-async def test_third_model_waits_until_an_engine_has_been_idle(games: PlayEnginePool, tmp_path: Path) -> None:
-    for model in "ab":
+async def test_a_third_model_replaces_an_engine_without_ending_its_game(games: PlayEnginePool, tmp_path: Path) -> None:
+    for model in "abc":
         assert len(await games.play(model, (), 2, 60)) == 2
-    with pytest.raises(TooManyPlayRequests):
-        await games.play("c", (), 1, 60)
-    assert await games.play("a", ("1",), 2, 60), "those that are there answer on"
-    Clock.now_s += REPLACEABLE_AFTER_S
-    assert await games.play("c", (), 1, 60)
+    assert await games.play("a", ("1",), 2, 60)
     assert len(list((tmp_path / "played").iterdir())) == MAX_PROGRAMS
+
+
+async def test_an_engine_answers_its_requests_before_it_is_replaced(games: PlayEnginePool) -> None:
+    replies = await asyncio.gather(*(games.play(model, (move,), 1, 60) for model in "abc" for move in "123"))
+    assert [len(reply) for reply in replies] == [2] * 9
 
 
 async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(
