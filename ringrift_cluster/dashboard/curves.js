@@ -84,7 +84,7 @@ function metricCharts(pairs, linesOf, { from = 0, to, log, height, minWidth }) {
       const [lastValue, lastValidationValue] = [trainingLines, validationLines].map(([line]) => line?.points.at(-1)?.y);
       return h("section", { key: training, class: "card", "data-metric": title },
         h("h3", null, metricTitle(title), lastValue !== undefined && [` ${format(lastValue)} `,
-          h("small", null, join([lastValidationValue !== undefined && `validation ${format(lastValidationValue)}`, trainingLines.length > 1 && trainingLines[0].name]))]),
+          h("small", null, join([trainingLines[0].raw && "smoothed", lastValidationValue !== undefined && `validation ${format(lastValidationValue)}`, trainingLines.length > 1 && trainingLines[0].name]))]),
         chart(lines.toReversed(), { label: `${metricTitle(title)} by step`, from, to: to > from ? to : lastStep, log, width: cardWidth(columns), height, format, formatTick: null, xAxis: STEP_AXIS, empty: "No values in this range" }));
     })),
     h("div", { class: "legends" }, legendList(legendLines.slice(0, MAX_LEGEND_ENTRIES)), pairs.some((pair) => pair.validation) && validationLegend()),

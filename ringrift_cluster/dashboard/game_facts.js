@@ -10,8 +10,8 @@ export const appearanceOf = (positions) => positions[0].appearance ?? {};
 /** Count the moves of a game, including those of an opening that its positions omit. */
 export const countMoves = (positions) => (positions[0].ply ?? 0) + positions.length - 1;
 
-/** Format the length of a game, without chance events. In chess, a move consists of two plies, one by each player. */
-export const describeLength = (positions, count = countMoves(positions) - positions.filter(({ chance }) => chance).length) => (appearanceOf(positions).pieces === "chess" ? pluralize(count, "ply", "plies") : pluralize(count, "move"));
+/** Format the length of a game. A chance event counts, as in the statistics of self-play. In chess, a move consists of two plies, one by each player. */
+export const describeLength = (positions, count = countMoves(positions)) => (appearanceOf(positions).pieces === "chess" ? pluralize(count, "ply", "plies") : pluralize(count, "move"));
 
 /** Return whether a game is the text of a record, such as PGN, instead of a sequence of positions. */
 export const isRecordText = ({ positions, result }) => !countMoves(positions) && positions[0].grid === "text" && !result;

@@ -84,7 +84,7 @@ function provenance({ model, derivation, names, missing, periods }, parents, fil
   const commit = derivation?.commit ?? "";
   const lineage = [...parents].reverse();
   return h("dl", null, [
-    ["Origin", !model.work && "imported"],
+    ["Origin", !model.work && (model.generation ? "imported" : "created as the first model")],
     ["Lineage", lineage.length > 0 && h("ul", { class: "line-of-models" }, lineage.map((ancestor) => h("li", null, modelLink(ancestor.model.digest, relativeName(ancestor.model, model.config)))), h("li", null, h("strong", null, modelName(model))))],
     ["Champion", periods.length > 0 && periods.map((period) => h("div", null, describePeriod(period, model)))],
     ["Training data", derivation && describeTrainingData(derivation, model.created_at_ms, names)],
@@ -146,7 +146,7 @@ export const model = {
         h("section", { id: "matches", class: "card" }, h("h2", null, "Match results"), opponents.length ? matchResults(opponents, names) : h("p", { class: "empty" }, `${row.name} has not played yet.`)),
         h("section", { id: "origin", class: "card" }, h("h2", null, "Provenance"), provenance(details, parents, file))),
       tests.tests.length > 0 && testsCard("Tests", tests.tests, tests.hasMore && withParams("#tests", { models: model.digest })),
-      !row.imported && lossSection([{ ...run, name: row.name }]),
+      Boolean(model.work) && lossSection([{ ...run, name: row.name }]),
       gameFiles.length > 0 && gamesCard(model.config, gameFiles),
     ];
   },

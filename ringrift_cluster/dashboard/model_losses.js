@@ -15,8 +15,8 @@ const MIN_CHART_WIDTH = 340;
 const CHART_GAP = 16;
 
 /** Return {job, curves} for a model's training run, or {obstacle} with the reason why there are no curves. */
-export async function readTrainingRun({ digest, work, created_at_ms: createdAtMs }) {
-  if (!work) return { obstacle: "it was imported" };
+export async function readTrainingRun({ digest, work, generation, created_at_ms: createdAtMs }) {
+  if (!work) return { obstacle: generation ? "it was imported" : "it is the first model" };
   try {
     const { rows } = await readCached(withParams("search/jobs", { text: work, members: "false", status: "succeeded", limit: 20 }), 600);
     // A later item can have the same ID.

@@ -205,7 +205,7 @@ export const node = {
             ["Idle", bill && row.capacity > 0 && join([`${formatDuration(idle.machine_ms)} of ${formatDuration(bill.machine_ms)} of machine time`, hasPrice(idle) && formatCost(idle)])],
             ["Last heartbeat", formatTime(toLocalTime(peer.heard_at_ms))],
             ["Hardware", join([facts.gpus.length > 0 && row.hardware, pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
-            ["Disk", facts.disk_bytes > 0 && join([row.disk_percent !== null && `${row.disk_percent} % used`, `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`])],
+            ["Disk", facts.disk_bytes > 0 && join([row.disk_percent !== null && `${row.disk_percent} % used`, `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs, beyond the node's reserve`])],
             ["Node", join([peer.role, row.ephemeral && "ephemeral", facts.release, peer.address])],
             ["Labels", facts.labels.join(", ")],
             ["Failures", peer.failures > 0 && number(peer.failures)],

@@ -45,16 +45,16 @@ const allocationCell = (row) => row.capacity > 0 && [
 const formatPercent = (value) => (typeof value === "number" ? `${Math.round(value)} %` : "–");
 const describeAccounts = (accounts) => join(Object.entries(accounts ?? {}).map(([name, share]) => Math.round(share) > 0 && `${name.replaceAll("_", " ")} ${formatPercent(share)}`));
 const usefulCell = ({ machine_time: accounts }) => h("span", { class: "status", title: describeAccounts(accounts) }, formatPercent(accounts?.programs));
-const loadCell = (row) => [["CPU", row.cpu_percent], ["memory", row.memory_percent], ["disk", row.disk_percent]]
-  .map(([name, percent]) => typeof percent === "number" && h("span", { class: "dim status" }, `${name} ${formatPercent(percent)}`));
+const loadCell = (row, className = "") => [["CPU", row.cpu_percent], ["memory", row.memory_percent], ["disk", row.disk_percent]]
+  .map(([name, percent]) => typeof percent === "number" && h("span", { class: `dim status ${className}` }, `${name} ${formatPercent(percent)}`));
 
 const COLUMNS = [
   { title: "Node", sort: "node_id", cell: nameCell },
-  { title: "State", sort: "state", cell: (row) => nodeBadge(row) },
+  { title: "State", sort: "state", cell: (row) => [nodeBadge(row), loadCell(row, "narrow-only")] },
   { title: "Allocated", sort: "allocated", numeric: true, cell: allocationCell },
   { title: "Utilization", sort: "utilization", numeric: true, optional: true, cell: (row) => formatPercent(row.utilization) },
   { title: "Useful", numeric: true, optional: true, cell: usefulCell },
-  { title: "Load", optional: true, cell: loadCell },
+  { title: "Load", optional: true, cell: (row) => loadCell(row) },
   { title: "Activity", optional: true, cell: activityCell },
   { title: "Hardware", sort: "hardware", optional: true, cell: (row) => h("span", { class: "status" }, row.hardware) },
   { title: "Release", sort: "release", optional: true, cell: (row) => row.release },

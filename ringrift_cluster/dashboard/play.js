@@ -24,9 +24,10 @@ const MAX_MOVE_LENGTH = 100;
  * the position before each move and the current position. `picked` lists the cells selected so far for the next move,
  * `cursor` is the cell that the keyboard has selected, and `typed` is the text in the field for the next move.
  * `unansweredMoves` are the moves of the request that failed with `error`.
+ * `undoneEvents` are the positions of the chance events that Undo has taken back, whose outcomes occur again.
  * `model` is the digest from the first response, because a promotion must not change the opponent.
  */
-const newGame = (address, player) => ({ address, player, model: "", moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, unansweredMoves: [], name: "", result: "", error: "" });
+const newGame = (address, player) => ({ address, player, model: "", moves: [], turns: [], picked: [], cursor: "", typed: "", pendingMoves: null, unansweredMoves: [], undoneEvents: [], name: "", result: "", error: "" });
 let game = newGame(null, 0);
 let showsHints = false;
 /** The cursor is hidden while the user plays with a mouse or by touch. */
@@ -41,6 +42,21 @@ const selectableCells = () => (isUsersTurn() ? findSelectableCells(currentTurn()
 const buttonMoves = () => (isUsersTurn() ? findButtonMoves(currentTurn(), game.picked) : []).sort((a, b) => b.includes("=Q") - a.includes("=Q"));
 const focusBoard = () => document.querySelector("#play .board-area")?.focus({ preventScroll: true });
 
+/** Request the model's reply, in which chance repeats the outcomes of `events` as long as the rules allow them. */
+async function fetchReply(request, events) {
+  const response = await post("games/play", request);
+  const index = response.positions.findIndex(({ chance }) => chance);
+  if (index < 0 || !events.length) return response;
+  const { text, choice, move, moves } = events[0];
+  try {
+    const rest = await fetchReply({ ...request, moves: [...response.moves.slice(0, request.moves.length + index), choice] }, events.slice(1));
+    return { ...rest, positions: [...response.positions.slice(0, index), { ...response.positions[index], text, choice, move, moves }, ...rest.positions] };
+  } catch (error) {
+    if (error.code === "bad_move") return response;
+    throw error;
+  }
+}
+
 /** Send the moves so far and apply the model's reply. Stop retrying if the user has started another game. */
 async function requestReply(moves) {
   const requestedGame = game;
@@ -49,7 +65,8 @@ async function requestReply(moves) {
   redraw();
   while (game === requestedGame) {
     try {
-      const response = await post("games/play", { config, model: requestedGame.model || model, player: requestedGame.player || 1, moves });
+      const response = await fetchReply({ config, model: requestedGame.model || model, player: requestedGame.player || 1, moves }, requestedGame.undoneEvents);
+      requestedGame.undoneEvents.splice(0, response.positions.filter(({ chance }) => chance).length);
       Object.assign(requestedGame, { model: response.model, moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, typed: "", pendingMoves: null });
       document.querySelector("#play .move-entry")?.reset();
       // Player 1 does not start in every game, so take back any moves that the model made for the first side. If the
@@ -78,6 +95,7 @@ const findUsersLastTurn = () => game.turns.findLastIndex((turn, index) => index 
 function undo() {
   const index = findUsersLastTurn();
   if (index < 0 || game.pendingMoves) return;
+  game.undoneEvents.unshift(...game.turns.slice(index, -1).filter(({ chance }) => chance));
   Object.assign(game, { moves: game.moves.slice(0, index), turns: game.turns.slice(0, index + 1), picked: [], typed: "", result: "", error: "" });
   redraw();
 }
@@ -152,6 +170,12 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   KEYS[event.key]();
   redraw();
+});
+// A visitor returns only to an unfinished game, and only if its address still names the same opponent.
+addEventListener("hashchange", ({ oldURL }) => {
+  if (!game.model || new URL(oldURL).hash.startsWith("#play")) return;
+  const [config, model = "champion"] = game.address.split("/");
+  if (game.result || (model === "champion" && game.model !== store.status.champions[config])) game = newGame(null, 0);
 });
 addEventListener("pointerdown", () => { usesKeyboard = false; });
 

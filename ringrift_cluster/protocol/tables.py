@@ -175,7 +175,7 @@ class ModelRow(Struct, frozen=True, kw_only=True):
     pinned: bool
     #: False if the model's file has been deleted.
     stored: bool
-    #: Whether the model was added from outside instead of being trained by the cluster.
+    #: Whether the model was added from outside instead of being trained, or created as the first model.
     imported: bool
     created_at_ms: int
     #: The digest of the model from which this model was trained.

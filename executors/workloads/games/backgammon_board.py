@@ -40,6 +40,7 @@ class BackgammonBoard(TextBoard):
             "",
             *(_describe_side(state, side) for side in range(2)),
             f"{SYMBOLS[seat]} moves from 24 to 1, home {('bottom', 'top')[seat]} right",
+            f"{SYMBOLS[1 - seat]} counts in reverse: its 24 is {SYMBOLS[seat]}'s 1",
         ]
         if mover < 0:  # A constant height keeps the controls of a replay in place.
             return [*lines, "The game is over" if state.is_terminal() else "The dice are rolled next"]

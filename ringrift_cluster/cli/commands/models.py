@@ -151,7 +151,7 @@ def _format_model_provenance(client: Client, value: ModelView) -> Iterable[str]:
     clock = fetch_clock(client)
     model = value.model
     parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
-    origin = "trained" if model.work else "imported"
+    origin = "trained" if model.work else "imported" if model.generation else "created"
     kept = "; pinned" if model.kept else ""
     status = "skipped" if was_skipped(model) else _STATUS[model.status]
     yield (

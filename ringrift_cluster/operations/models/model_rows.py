@@ -45,7 +45,7 @@ def _build_row(state: State, model: Model, test: Gauntlet | None, names: dict[st
         status=model.status,
         pinned=bool(model.kept),
         stored=model.digest in state.artifacts,
-        imported=not model.work,
+        imported=not model.work and model.generation > 0,
         created_at_ms=model.created_at_ms,
         parent=model.parent,
         parent_name=names[model.parent],

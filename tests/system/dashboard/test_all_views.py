@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from selenium import webdriver
 
 from ringrift_cluster.api.app import create_app
@@ -101,6 +102,15 @@ def test_the_voters_table_fits_a_phone(page: Page, url: str, phone: None) -> Non
     page.wait_for("#voters tbody tr")
     script = "const box = document.querySelector('#voters .scroll'); return box.scrollWidth - box.clientWidth"
     assert page.run_script(script) == 0
+
+
+def test_a_phone_shows_the_load_of_each_node(page: Page, url: str, replica: MemoryReplica, phone: None) -> None:
+    peers = replica.machine.state.peers
+    peers["gpu-1"] = replace(peers["gpu-1"], disk_percent=73)
+    page.open(f"{url}#nodes")
+    page.wait_for("#nodes tbody tr")
+    assert page.numbers("#nodes tbody").count(73) == 1
+    assert page.run_script(TOO_WIDE) == []
 
 
 def test_every_view_works_under_a_path_prefix_on_a_phone_with_unusual_names(

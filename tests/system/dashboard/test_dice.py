@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from ringrift_cluster.api.context import Services
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.openspiel_players import InProcessEngine
-from tests.system.dashboard.page import Page
+from tests.system.dashboard.page import Page, numbers
 from tests.system.dashboard.test_all_views import TOO_WIDE, phone  # noqa: F401 - a fixture
 from tests.system.dashboard.test_boards import url, wait_for_moves  # noqa: F401 - a fixture
 
@@ -49,13 +50,22 @@ def test_backgammon_moves_are_typed_or_selected_and_undo_keeps_the_roll(
     page.wait_for_text("24/1", ".turn .bad")
     move = next(move for move in legal_moves if " " in move)
     page.type("input[name=move]", "\b" * 4 + ", ".join(reversed(move.split())) + "\n")
-    assert wait_for_moves(page, 7)[:3] == first_moves
+    all_moves, rolls = wait_for_moves(page, 7), page.texts(".moves .name.dim")
+    assert all_moves[:3] == first_moves
     assert page.run_script("return [document.activeElement.name, document.activeElement.value]") == ["move", ""]
 
     page.click("button[name=undo]")
     assert (wait_for_moves(page, 3), page.text("pre.lines")) == (first_moves, board)
     page.click(f".move-choices button[value='{move}']")
     assert wait_for_moves(page, 7)[3] == move
+    assert page.texts(".moves .name.dim") == rolls
+
+    page.click("button[name=undo]")
+    other_move = next(name for name in legal_moves if name != move)
+    page.click(f".move-choices button[value='{other_move}']")
+    assert wait_for_moves(page, 7)[3] == other_move
+    assert page.texts(".moves .name.dim") == rolls
+    assert "-".join(re.findall(r"\d", rolls[-1])) in page.text("pre.lines").splitlines()[-1]
 
 
 def test_every_roll_of_the_models_turn_in_pig_is_announced(page: Page, start_game: Callable[[str, int], None]) -> None:
@@ -66,3 +76,13 @@ def test_every_roll_of_the_models_turn_in_pig_is_announced(page: Page, start_gam
     assert len(dice) > 1
     assert page.numbers(".turn") == [2, *dice]
     assert page.console_messages() == []
+
+
+def test_the_length_of_a_game_counts_its_chance_events(page: Page, url: str) -> None:  # noqa: F811
+    page.open(url)
+    script = """
+    const [positions, done] = arguments
+    import("./dashboard/game_facts.js").then((facts) => done(facts.describeLength(positions)))
+    """
+    positions = [{"player": 1}, {"chance": True}, {"player": 1}, {}]
+    assert numbers(page.browser.execute_async_script(script, positions)) == [3]

@@ -228,6 +228,7 @@ def test_curves_of_a_branch_continue_those_of_its_parent(page: Page, url: str, f
     assert branch_start > parent_start + 50
     choose(page, "smoothing", "0.9")
     page.wait_for_condition(lambda: page.count(".series.raw") == 2, "the unsmoothed lines")
+    assert "smoothed" in page.text(".curve-charts h3")
     linear_chart = page.run_script("return document.querySelector('.chart').innerHTML")
     choose(page, "scale", "log")
     page.wait_for_condition(

@@ -144,6 +144,31 @@ def test_a_move_is_sent_again_when_the_connection_returns(page: Page, url: str) 
     wait_for_turn(page, 2)
 
 
+def test_a_visitor_returns_only_to_an_unfinished_game_against_the_champion(
+    page: Page, url: str, replica: MemoryReplica, opponents: list[str]
+) -> None:
+    def leave_and_return(champion: str) -> None:
+        page.run_script("location.hash = '#strength'")
+        page.refresh_until(champion, "#strength")
+        page.run_script(f"location.hash = '#play/{CONFIG}'")
+
+    page.open(f"{url}/#play/{CONFIG}")
+    for piece_count in (0, 2, 4):
+        wait_for_turn(page, piece_count)
+        leave_and_return("g1")
+        wait_for_turn(page, piece_count)
+        page.click(f".hit[data-cell='{('0 0', '0 2', '1 1')[piece_count // 2]}']")
+    wait_until(lambda: count_pieces(page) == 6, "the end of the game")
+    leave_and_return("g1")
+    wait_for_turn(page, 0)
+    page.click(".hit")
+    wait_for_turn(page, 2)
+    promote(replica, 2, "a2" * 32)
+    leave_and_return("g2")
+    wait_for_turn(page, 0)
+    assert opponents[-1] == "a2" * 32
+
+
 def test_unknown_model_shows_an_error(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}/g77")
     page.wait_for_text("g77", "main .bad")

@@ -8,7 +8,7 @@ import httpx
 import pytest
 from msgspec.structs import replace
 
-from statemachine.commands.artifacts import AddModel, RemoveArtifacts
+from statemachine.commands.artifacts import AddInitialModel, AddModel, RemoveArtifacts
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import KeepModel, RefuseModel
 from statemachine.settings.game_configs import Stage
@@ -28,6 +28,14 @@ async def search(client: httpx.AsyncClient, **query: Any) -> dict[str, Any]:
 
 async def list_names(client: httpx.AsyncClient, **query: Any) -> list[str]:
     return [row["name"] for row in (await search(client, **query))["rows"]]
+
+
+async def test_the_initial_model_of_a_project_is_not_imported(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    replica.commit_commands(AddInitialModel(IMPORTED, 9, "starter", "gpu-1", "first.json"))
+    (row,) = (await search(client, config="starter"))["rows"]
+    assert (row["name"], row["imported"]) == ("g0", False)
 
 
 async def test_models_are_summarized_filtered_and_sorted(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
