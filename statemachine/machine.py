@@ -186,10 +186,12 @@ class StateMachine:
         self.concealed_commands = {}
         results: list[Result] = []
         for command in commands:
+            public = command
             # An earlier command of the same entry may have raised the level.
-            public = secrets.conceal_command(txn, command) if txn.cluster.feature_level >= VOTER_SECRETS else command
-            if public is not command:
-                self.concealed_commands[len(results)] = public
+            if type(command) not in secrets.FREQUENT_PUBLIC_COMMANDS and txn.cluster.feature_level >= VOTER_SECRETS:
+                public = secrets.conceal_command(txn, command)
+                if public is not command:
+                    self.concealed_commands[len(results)] = public
             results.append(run(HANDLERS[type(public)], public))
         return results
 

@@ -213,17 +213,19 @@ class Txn:
 
     def commit(self) -> None:
         """Keep the command's writes and update the indexes."""
-        state = self.state
+        state, index = self.state, self.index
+        changed_at_index = state.changed_at_index
         for table, key, old, row in self.undo:
-            state.changed_at_index[table.name] = self.index
-            if table.name in HISTORY_TABLES and row is not None:
-                self._shared_values.share_written_row(table.name, row)
+            name = table.name
+            changed_at_index[name] = index
+            if name in HISTORY_TABLES and row is not None:
+                self._shared_values.share_written_row(name, row)
             update_index, due = table.update_indexes, table.due
             moved = update_index(key, old, row) if update_index is not None else old is None
             if moved and due is not None and row is not None:
                 due_ms = due(row, state.timing, state.retention)
                 if due_ms:
-                    state.index.schedule(table.name, key, due_ms)
+                    state.index.schedule(name, key, due_ms)
         if state.copies.tables:
             self._queue_writes_for_table_copies()
         self.undo.clear()

@@ -44,6 +44,10 @@ def job_cost(state: State, job: Job, time_range: TimeRange | None = None) -> Cos
     if job.peer not in state.prices:
         # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
         periods = periods[:1]
+    share = price_shares.measure_share(state, job) if job.price_share else None
+    if periods[-1].since_ms <= start_ms < end_ms and gap_ms <= 0:
+        # Nearly every job runs within its machine's latest period.
+        return sum_costs([_job_cost_in_price_period(job, share, periods[-1], end_ms - start_ms)])
     overlaps = [
         (period, until_ms - since_ms)
         for period, since_ms, until_ms in prices.iter_periods_in_time_range(periods, start_ms, end_ms)
@@ -51,7 +55,6 @@ def job_cost(state: State, job: Job, time_range: TimeRange | None = None) -> Cos
     if overlaps and gap_ms > 0:
         last_period, _ = overlaps[-1]
         overlaps.append((last_period, gap_ms))
-    share = price_shares.measure_share(state, job) if job.price_share else None
     return sum_costs(_job_cost_in_price_period(job, share, *overlap) for overlap in overlaps)
 
 

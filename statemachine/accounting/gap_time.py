@@ -34,7 +34,9 @@ def _get_last_start_ms(job: Job) -> int:
 
 def record_run_time_in_gaps(txn: Txn, job: Job, run_ms: int) -> Job:
     """Store the gap time of a job that is ending, and return the job. `run_ms` is the reported run time, or 0."""
-    if not txn.cluster.supports(REAL_TIME_COSTS) or not job.started_at_ms:
+    wall_clock = txn.state.cluster.wall_clock
+    may_have_gap = run_ms or (wall_clock and wall_clock.gaps)
+    if not may_have_gap or not job.started_at_ms or not txn.cluster.supports(REAL_TIME_COSTS):
         return job
     if run_ms:
         # The recorded gaps are no limit, because the report can precede the leader's record of the latest gap.

@@ -35,11 +35,13 @@ def open_share(txn: Txn, node_id: str, needs: Needs, gpus: tuple[str, ...]) -> P
     return PriceShare(_compute_weight(txn.state, history, needs, gpus), meter.elapsed_ms, meter.reading)
 
 
-def close_share(txn: Txn, job: Job) -> None:
-    """Store the average share of a job that reports its end."""
-    if job.price_share and (history := txn.prices.get(job.peer)) is not None:
-        _update_meter(txn, history)
-        txn.jobs.change(job.job, price_share=PriceShare(millionths=measure_share(txn.state, job)))
+def close_share(txn: Txn, job: Job) -> dict[str, PriceShare]:
+    """Return the field with the average share of a job that reports its end. The job's row must store it."""
+    if not job.price_share:
+        return {}
+    history = txn.prices.get(job.peer)
+    meter = _update_meter(txn, history) if history is not None else ShareMeter(0)
+    return {"price_share": PriceShare(millionths=_compute_average(txn.state, job.peer, job.price_share, meter))}
 
 
 def open_shares_of_live_jobs(txn: Txn) -> None:
@@ -58,13 +60,16 @@ def open_shares_of_live_jobs(txn: Txn) -> None:
 
 def measure_share(state: State, job: Job) -> int:
     """Return a job's average share of its machine's price so far, in millionths. The job must have a `price_share`."""
-    share, history = job.price_share, state.prices.get(job.peer)
+    share = job.price_share
     assert share
-    if not share.weight or history is None:
+    if not share.weight or job.peer not in state.prices:
         return share.millionths
-    meter = _read_meter(state, history, state.now_ms)
+    return _compute_average(state, job.peer, share, _read_meter(state, state.prices[job.peer], state.now_ms))
+
+
+def _compute_average(state: State, node_id: str, share: PriceShare, meter: ShareMeter) -> int:
     if meter.elapsed_ms <= share.start_ms:
-        return WHOLE * share.weight // max(state.index.price_weights.get(job.peer, 0), share.weight)
+        return WHOLE * share.weight // max(state.index.price_weights.get(node_id, 0), share.weight)
     millionths = share.weight * (meter.reading - share.start_reading) // (meter.elapsed_ms - share.start_ms)
     # The limits apply if the machine's history has expired and started again.
     return min(max(millionths, 0), WHOLE)
@@ -82,7 +87,8 @@ def _compute_weight(state: State, history: PriceHistory, needs: Needs, gpus: tup
 
 
 def _read_meter(state: State, history: PriceHistory, now_ms: int) -> ShareMeter:
-    real_ms = state.clock.convert_to_real_ms(now_ms)
+    wall_clock = state.cluster.wall_clock
+    real_ms = state.clock.convert_to_real_ms(now_ms) if wall_clock and wall_clock.gaps else now_ms
     meter = history.meter or ShareMeter(real_ms)
     elapsed_ms = max(real_ms - meter.updated_ms, 0)
     # The index lacks the changes of the current command, so it has the weights that applied during the elapsed time.

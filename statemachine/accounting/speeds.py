@@ -115,9 +115,8 @@ def _target_job_duration_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> i
 
 def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     """Record the speed of a job that has just finished."""
-    duration_ms = job.measure_run_ms(txn.now_ms)
     config = txn.state.config(job.config)
-    if not (games and duration_ms and config):
+    if not (games and config and (duration_ms := job.measure_run_ms(txn.now_ms))):
         return
     sharer_count = job.sharers or 1
     if not txn.cluster.supports(SPEED_MEASUREMENT):

@@ -35,7 +35,9 @@ def compute_job_spending(state: State, job: Job) -> Spent:
     if not is_training_pipeline_job(state, job):
         return Spent()
     if state.cluster.supports(BRANCH_VERDICTS):
-        job = replace(job, finished_at_ms=max(_find_end_of_charge_ms(state, job), job.granted_at_ms))
+        end_ms = max(_find_end_of_charge_ms(state, job), job.granted_at_ms)
+        if end_ms != job.finished_at_ms:
+            job = replace(job, finished_at_ms=end_ms)
     cost = costs.job_cost(state, job)
     device = speeds.job_device_name(state, job.peer, job.gpus, job.claim)
     speed = device_speed_relative_to_fastest(state, state.index.root_config(job.config), device)
@@ -84,9 +86,9 @@ def record_job_spending(txn: Txn, job: Job) -> None:
     # Spending is only ever compared between configs.
     if not job.config and txn.cluster.supports(SPENDING_REQUIRES_CONFIG):
         return
-    if not txn.cluster.supports(SPENDING_ACCOUNTING):
-        return
     if not txn.cluster.supports(REAL_TIME_COSTS):
+        if not txn.cluster.supports(SPENDING_ACCOUNTING):
+            return
         job = replace(job, finished_at_ms=0)  # The earlier levels charge a job only until the previous log entry.
     totals = config_totals(txn, job.config)
     job_spending = compute_job_spending(txn.state, job)

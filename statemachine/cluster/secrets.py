@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from statemachine.cluster.masked_errors import mask_error_of_job, mask_stored_errors
 from statemachine.commands import AttributedCommand, Command, IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ChangeSetting, get_max_setting_chars
-from statemachine.commands.jobs import FailJob, RestartJob
-from statemachine.commands.work import RunCommand
+from statemachine.commands.jobs import CompleteJob, FailJob, RenewJobs, ReportJob, RestartJob
+from statemachine.commands.work import AddWork, AddWork4, ClaimWork, PlaceWork, RunCommand
 from statemachine.secret_values import find_secret_ids, parse_reference, replace_secret_fields
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import BRACES
@@ -27,6 +27,9 @@ from statemachine.types import MAX_TEXT_CHARS
 
 #: Finding the unused values takes a scan of all work items.
 DELETION_INTERVAL_MS = 3_600_000
+
+#: Commands without secret values, which are so frequent that the call of `conceal_command` is worth avoiding.
+FREQUENT_PUBLIC_COMMANDS = frozenset({AddWork, AddWork4, PlaceWork, ClaimWork, ReportJob, RenewJobs, CompleteJob})
 
 _WRAPPERS = (IdempotentCommand, SignedCommand, AttributedCommand)
 _PLACEHOLDERS_ONLY = re.compile(r"(?:\{\w+\})*")

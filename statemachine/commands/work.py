@@ -82,7 +82,10 @@ class AddWork(BaseCommand, frozen=True, tag="work.add"):
     @property
     def model(self) -> str:
         """The digest of the model that the item plays with or trains from, or an empty string."""
-        return next((i.digest for i in self.inputs if i.name in ("model", "init")), "")
+        for file in self.inputs:
+            if file.name in ("model", "init"):
+                return file.digest
+        return ""
 
 
 class AddWork2(AddWork, frozen=True, tag="work.add.2"):

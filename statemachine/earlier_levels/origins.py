@@ -35,9 +35,13 @@ _GENERATED_JOB = (
 )
 #: The start of an audit's match ID, and of the text that names the match that it repeats.
 _AUDIT, _AUDIT_OF = "audit/", "repeats "
+#: Outside a test, an ID without any of these prefixes belongs to a request.
+_GENERATED_PREFIXES = (*_PURPOSES_BY_STEM, _AUDIT, "equal-", "search/")
 
 
 def infer_item_origin(spec: AddWork) -> RowOrigin:
+    if not spec.gauntlet and not spec.work.startswith(_GENERATED_PREFIXES):
+        return _REQUESTED
     return _infer_origin_from_item_id(spec.work, spec.config, is_in_test=bool(spec.gauntlet))
 
 
@@ -93,7 +97,9 @@ def infer_artifact_origin(file: Artifact) -> RowOrigin:
     if not file.job:
         return _IMPORTED
     job = file.job.removeprefix(RECOVERED)
-    if not re.fullmatch(_GENERATED_JOB.format(key=re.escape(file.config)), job):
+    if not job.startswith(_GENERATED_PREFIXES) or not re.fullmatch(
+        _GENERATED_JOB.format(key=re.escape(file.config)), job
+    ):
         return _REQUESTED
     return _infer_origin_from_item_id(job.rpartition(".")[0], file.config, is_in_test=False)
 

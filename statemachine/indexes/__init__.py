@@ -94,7 +94,7 @@ class Indexes(
         # Most writes are progress reports, which leave the job's state as it is.
         if old is None or new is None or old.actual is not new.actual:
             self._index_finished_job(key, old, new)
-        if old is None or new is None or old.outputs is not new.outputs:
+        if (old.outputs if old is not None else ()) is not (new.outputs if new is not None else ()):
             self._index_results_of_job(key, old, new)
         return self._index_job(key, old, new)
 

@@ -14,6 +14,12 @@ from statemachine.schema.artifacts import SWEEP_RESULTS, Artifact
 GamesEntry = tuple[int, str, str, int, bool, str]
 
 
+def _has_same_games(old: Artifact, new: Artifact) -> bool:
+    """Return whether a change leaves a file's entries in the indexes of games as they are."""
+    is_same_file = old.seq == new.seq and old.config == new.config and old.job == new.job
+    return is_same_file and old.counts is new.counts and old.holders is new.holders
+
+
 def _game_file_index_entry(artifact: Artifact) -> GamesEntry:
     return (
         artifact.seq,
@@ -60,7 +66,7 @@ class ArtifactIndexes:
             add_or_remove_sorted_entry(
                 self.artifacts, (artifact.kind, artifact.config), (artifact.seq, key), 1 if old is None else -1
             )
-        if artifact.kind == "games":
+        if artifact.kind == "games" and not (old and new and _has_same_games(old, new)):
             for version, delta in ((old, -1), (new, 1)):
                 if version is not None:
                     add_or_remove_sorted_entry(self.games, version.config, _game_file_index_entry(version), delta)

@@ -67,14 +67,18 @@ def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 
     due = renewed_at_ms + job.lease_ms
     if job.actual is _RUNNING:
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
-        ends_at_ms = max(job.started_at_ms + job.timeout_ms, job.output_upload.at_ms if job.output_upload else 0)
-        return min(due, max(ends_at_ms, job.returned_at_ms or 0) + job.lease_ms)
+        ends_at_ms = job.started_at_ms + job.timeout_ms
+        if job.output_upload or job.returned_at_ms:
+            ends_at_ms = max(ends_at_ms, job.output_upload.at_ms if job.output_upload else 0, job.returned_at_ms or 0)
+        return min(due, ends_at_ms + job.lease_ms)
     # A job with a start lease is due after `start_within_ms`. Any other job may be running under its full lease.
     window_ms = max(timing.start_within_ms, job.lease_ms)
     if level >= STOP_BEFORE_REQUEUE and job.desired is Desired.STOP:
         window_ms *= 2
     waiting_since_ms = job.input_transfer.at_ms if job.input_transfer else job.granted_at_ms
-    return min(due, max(waiting_since_ms, job.returned_at_ms or 0) + window_ms)
+    if job.returned_at_ms:
+        waiting_since_ms = max(waiting_since_ms, job.returned_at_ms)
+    return min(due, waiting_since_ms + window_ms)
 
 
 def _work_deadline_ms(item: Work, timing: Timing, retention: Retention) -> int:

@@ -50,5 +50,5 @@ def add_or_remove_sorted_entry[K, P: tuple[object, ...]](
         group.add(entry)
         return
     group.discard(entry)
-    if not len(group):
+    if not group:
         del groups[name]

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from statemachine.indexes.groups import add_or_remove_group_member, adjust_count
 from statemachine.schema.artifacts import SWEEP_RESULTS
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
+
+_KIND = attrgetter("kind")
 
 
 def list_result_archives(job: Job) -> list[Output]:
@@ -24,7 +28,7 @@ class ResultIndexes:
 
     def _index_results_of_job(self, key: str, old: Job | None, new: Job | None) -> None:
         for job, delta in ((old, -1), (new, 1)):
-            if job is not None and job.outputs:
+            if job is not None and SWEEP_RESULTS in map(_KIND, job.outputs):
                 for archive in list_result_archives(job):
                     add_or_remove_group_member(self.jobs_by_archive, archive.digest, key, delta)
                     self._update_archives_of_type(job.work_type, archive, delta)

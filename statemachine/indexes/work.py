@@ -13,7 +13,7 @@ from statemachine.indexes.deadline_queue import DeadlineQueue
 from statemachine.indexes.groups import add_or_remove_group_member, add_or_remove_sorted_entry, adjust_count
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.origins import get_item_origin, has_purpose
-from statemachine.schema.jobs import LIVE_JOB, Desired, Job
+from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import OPEN_WORK, URGENT_COMMAND_PRIORITY, Work, WorkStatus
 from statemachine.types import Needs
 
@@ -21,7 +21,7 @@ _OPEN = tuple(status for status in WorkStatus if status in OPEN_WORK)
 #: Aliases for speed: these are used for every row, and each lookup of an enum member on its class costs a Python call.
 _PENDING = WorkStatus.PENDING
 _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
-_STOP = Desired.STOP
+_STOP, _LOST = Desired.STOP, Actual.LOST
 _SELFPLAY = Purpose.SELFPLAY
 _PIPELINE = Creator.PIPELINE
 #: Later than any time on the cluster clock.
@@ -176,12 +176,18 @@ class WorkIndexes(DeadlineQueue):
             self._update_line_ends(key, old, new)
         if item.shares and (old is None or new is None):
             add_or_remove_sorted_entry(self.shared_items, spec.work_type, (item.seq, key), 1 if old is None else -1)
-        if old_status is not None and not item.shares:
-            self.work_by_status[old_status] -= 1
-            adjust_count(self.work_by_type_and_status, (spec.work_type, old_status), -1)
-        if new_status is not None and not item.shares:
-            self.work_by_status[new_status] += 1
-            adjust_count(self.work_by_type_and_status, (spec.work_type, new_status), 1)
+        if not item.shares:
+            # Every change of an item's status comes through here, so the calls of `adjust_count` are avoided.
+            totals = self.work_by_type_and_status
+            if old_status is not None:
+                self.work_by_status[old_status] -= 1
+                if remaining := totals[spec.work_type, old_status] - 1:
+                    totals[spec.work_type, old_status] = remaining
+                else:
+                    del totals[spec.work_type, old_status]
+            if new_status is not None:
+                self.work_by_status[new_status] += 1
+                totals[spec.work_type, new_status] = totals.get((spec.work_type, new_status), 0) + 1
         if spec.depends_on:
             self._update_dependents(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
         was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
@@ -297,8 +303,10 @@ class WorkIndexes(DeadlineQueue):
             add_or_remove_sorted_entry(self.awaited_jobs, new.peer, (new.fence, key), 1)
         job = new or old
         assert job is not None
-        if job.price_share and (weight_change := _get_price_weight(new) - _get_price_weight(old)):
-            adjust_count(self.price_weights, job.peer, weight_change)
+        if job.price_share and not job.shared:
+            is_kept = old and new and old.price_share is new.price_share and _LOST not in (old.actual, new.actual)
+            if not is_kept and (weight_change := _get_price_weight(new) - _get_price_weight(old)):
+                adjust_count(self.price_weights, job.peer, weight_change)
         if new is not None and new.outputs and new.outputs[0].omitted:
             self.jobs_with_omitted_files.add(key)
         elif old is not None and old.outputs:
@@ -360,6 +368,7 @@ class WorkIndexes(DeadlineQueue):
 
 
 def _get_price_weight(job: Job | None) -> int:
-    if job is None or job.shared or not job.price_share:
+    """Return a job's weight in the division of its machine's price. A job that reports its end gives up its weight."""
+    if job is None or not job.price_share or (job.actual is _LOST and not job.desired_on_return):
         return 0
-    return job.price_share.weight if job.actual in LIVE_JOB or job.desired_on_return else 0
+    return job.price_share.weight

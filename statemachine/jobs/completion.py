@@ -43,7 +43,7 @@ _CLAIMED, _COMPLETED = WorkStatus.CLAIMED, WorkStatus.COMPLETED
 @handles(CompleteJob)
 def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
-    if not cmd.stopped:
+    if not cmd.stopped and txn.jobs.require(cmd.job).desired_on_return:
         returns.take_up_job_of_external_worker(txn, cmd.job)
     job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     new_state = _STOPPED if cmd.stopped else _SUCCEEDED
@@ -68,8 +68,6 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if cmd.torch:
         job = txn.jobs.change(job.job, torch=cmd.torch)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
-    if job.price_share:
-        price_shares.close_share(txn, job)
     now, end_ms = txn.now_ms, gap_time.find_end_ms(txn, job, cmd.run_ms)
     finished_job = txn.jobs.change(
         job.job,
@@ -80,10 +78,12 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         metrics=cmd.metrics,
         outputs=job.outputs if job.replaced else cmd.outputs,  # The item may still need a replaced job's checkpoints.
         exit_code=cmd.exit_code,
+        **price_shares.close_share(txn, job),
     )
     if cmd.output_ms and end_ms == now:  # The other jobs have waited for the cluster, not for their outputs.
         txn.jobs.change(job.job, output_ms=cmd.output_ms)
-    loss_reports.register_loss_file(txn, job, cmd.loss_file)
+    if cmd.loss_file:
+        loss_reports.register_loss_file(txn, job, cmd.loss_file)
     game_count = cmd.counts.get("games", 0)
     depth_scaling.update_timing_unit(txn, job)
     # Nothing records which jobs shared the machine with a job while it was lost.

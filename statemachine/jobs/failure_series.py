@@ -50,6 +50,8 @@ def record_success(txn: Txn, item: Work, peer: str) -> None:
     node = txn.peers.get(peer)
     if node is not None and node.failure_series and find_series(node, item.spec):
         _store_series(txn, node, item.spec, None)
+    if not item.failed_on:
+        return
     for failed_node in map(txn.peers.get, dict.fromkeys(item.failed_on)):
         series = find_series(failed_node, item.spec)
         if failed_node is not None and series is not None and series.successes_elsewhere < CONCLUSIVE_SUCCESSES:

@@ -95,9 +95,13 @@ def validate_member_success_report(job: Job, cmd: CompleteJob) -> None:
 
 def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     """Record the success of a member other than rank 0. Its outputs and counts are ignored."""
-    price_shares.close_share(txn, job)
     txn.jobs.change(
-        job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
+        job.job,
+        actual=Actual.SUCCEEDED,
+        desired=Desired.STOP,
+        finished_at_ms=txn.now_ms,
+        exit_code=cmd.exit_code,
+        **price_shares.close_share(txn, job),
     )
     program_failures.record_success(txn, job)
     handle_ended_gang_member(txn, job, "")

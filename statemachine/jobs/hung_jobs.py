@@ -49,12 +49,13 @@ def record_longest_time_without_progress(txn: Txn, job: Job) -> None:
     if not job.progress_at_ms:
         return  # The job finished before it was reported as running.
     longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
-    new_pace = replace(_build_empty_history(txn.state, job), silences_ms=(longest_gap_ms,))
-    pace = txn.paces.get(new_pace.key)
+    empty_history = _build_empty_history(txn.state, job)
+    key = empty_history.key
+    pace = txn.paces.get(key)
     if pace is None:
-        txn.paces.put(new_pace.key, new_pace)
+        txn.paces.put(key, replace(empty_history, silences_ms=(longest_gap_ms,)))
     else:
-        txn.paces.change(pace.key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
+        txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
 
 
 def hang_timeout_ms(pace: ProgressGapHistory | None, floor_ms: int) -> int:

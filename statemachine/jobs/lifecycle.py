@@ -112,7 +112,8 @@ def mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     if row.gang:
         gangs.require_all_members_ready(row)
-    _extend_start_lease_to_full_duration(txn, row)
+    if row.full_lease_ms:
+        _extend_start_lease_to_full_duration(txn, row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
     start_failures.record_successful_start(txn, job)
@@ -166,7 +167,7 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
         update_job_progress(txn, renewal, job.peer)
         if job.desired is _STOP:
             stopping_jobs.append(job.job)
-        else:
+        elif job.full_lease_ms:
             _extend_start_lease_to_full_duration(txn, job)
     return {"over": stale_jobs, "stop": stopping_jobs}
 
@@ -210,7 +211,6 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         return txn.work.require(job.work).status
     refuse_illegal_status_change(job, new_state)
     job = gap_time.record_run_time_in_gaps(txn, job, cmd.run_ms)
-    price_shares.close_share(txn, job)
     failed_to_start = error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP
     is_excused = error_class == "infrastructure" and input_waits.may_be_delayed_by_another_node(txn, job)
     if failed_to_start and not is_excused and not missing_input_error(txn.state, txn.work.require(job.work)):
@@ -225,6 +225,7 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         exit_code=cmd.exit_code,
         error_class=error_class,
         error=error,
+        **price_shares.close_share(txn, job),
     )
     loss_reports.register_loss_file(txn, job, cmd.loss_file)
     if cmd.results is not None:
@@ -286,9 +287,8 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
         start_failures.record_failed_start(txn, job, cmd.reason)
     if job.gang:
         gangs.stop_gang_after_member_failure(txn, job, "released", cmd.reason)
-    price_shares.close_share(txn, job)
-    end_ms = gap_time.find_end_ms(txn, job)
-    txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=end_ms, reason=cmd.reason)
+    end_ms, share = gap_time.find_end_ms(txn, job), price_shares.close_share(txn, job)
+    txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=end_ms, reason=cmd.reason, **share)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
     return _requeue_or_fail_item_of_ended_job(txn, job, "released", cmd.reason)
 

@@ -89,7 +89,7 @@ def review_selfplay_result(txn: Txn, work: Work, job: Job, run_ms: int) -> None:
     """Sample an accepted result, or take its games out of training if it has arrived after its node's exclusion."""
     if not txn.cluster.supports(DEVIATING_GAMES):
         return
-    verdict = find_exclusion(txn.state, job.work_type, job.config, job.peer)
+    verdict = find_exclusion(txn.state, job.work_type, job.config, job.peer) if txn.selfplay_verdicts.rows else None
     if verdict is None:
         selfplay_samples.record_selfplay_sample(txn, work, job, run_ms)
         return

@@ -216,7 +216,7 @@ def create_fenced_job(
     timing = txn.state.timing
     now = txn.now_ms
     name = f"{spec.work}.{item.grants + 1}"
-    sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus)
+    sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus) if gpus else 1
     games: int | UnsetType = UNSET
     if "games" in spec.params:
         device = speeds.job_device_name(txn.state, peer, gpus, claim)

@@ -59,7 +59,7 @@ def find_item_obstacle(
             if is_result_awaited(state, dependency):
                 return Condition("dependency", f"it depends on {name!r}, which may still be running on a silent node")
             return Condition("dependency", f"it depends on {name!r}, which is {dependency.status}")
-    for job in list_competing_jobs(state, work):
+    for job in list_competing_jobs(state, work) if work.replacements else ():
         # A job that has returned after its loss may be about to deliver its result, even if it must stop.
         may_deliver = job.desired is Desired.RUN or job.returned_at_ms
         if may_deliver and is_node_reliable(state.peers[job.peer]) and not awaits_replacement(state, work, job):

@@ -24,7 +24,9 @@ def find_excluded_nodes(state: State, config: str) -> dict[str, SelfplayVerdict]
 
 def is_job_refused(state: State, work_type: str, config: str, node: str) -> bool:
     """Return whether the state machine refuses to give this work to a node, because the node is excluded."""
-    if state.selfplay_verdicts and state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS):
+    if not state.selfplay_verdicts:
+        return False
+    if state.cluster.supports(EXCLUSIONS_FROM_ALL_JOBS):
         return node in find_excluded_nodes(state, config)
     return find_exclusion(state, work_type, config, node) is not None
 

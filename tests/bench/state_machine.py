@@ -17,16 +17,17 @@ from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, RenewJobs, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.types import Beat, JobProgress, Output
-from tests.support.state_machine import digest_of, join_node
+from tests.support.state_machine import TEMPLATE, define_template, digest_of, join_node
 
 #: Items per queue class, chosen so that no queue reaches its limit.
 CLASS = 500
+NODE_SLOTS = 16
 
 
 class Bench:
@@ -125,6 +126,16 @@ def main() -> None:
     jobs = singles.machine.state.jobs
     singles.run("first RenewJobs", lambda n: RenewJobs((progress(n),)))
     singles.run("RenewJobs", lambda n: RenewJobs((progress(n),)))
+    print("jobs of nodes")
+    nodes = Bench(chosen.items, chosen.batch)
+    joins = [encode_command(join_node(f"node{n}", slots=NODE_SLOTS)) for n in range(chosen.items // NODE_SLOTS + 1)]
+    nodes.index += 1
+    nodes.machine.apply(nodes.index, 1, encode_entry(1, 1, [encode_command(define_template()), *joins]))
+    jobs = nodes.machine.state.jobs
+    nodes.run("AddWork", lambda n: AddWork(f"item-{n}", "selfplay", f"config{n // CLASS}", template=TEMPLATE))
+    nodes.run("PlaceWork", lambda n: PlaceWork(f"item-{n}", f"node{n // NODE_SLOTS}", 1))
+    nodes.run("ReportJob", lambda n: ReportJob(f"item-{n}.1", fence(n), "running"))
+    nodes.run("CompleteJob", result)
 
 
 if __name__ == "__main__":
