@@ -7,19 +7,24 @@ import random
 import pytest
 
 from statemachine.accounting import costs, prices, spending
+from statemachine.accounting.job_times import record_time_of_deleted_job
+from statemachine.accounting.price_shares import WHOLE
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.feature_levels import DIVIDED_PRICES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Machine, Rental, Rentals, Rented
+from statemachine.txn import Txn
 from statemachine.types import Needs
 from tests.support.outages import pass_outage
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
+    add_claimable_work,
     add_work,
     assign_work,
     change_setting,
+    claim_work,
     complete_job,
     fail_job,
     given,
@@ -103,12 +108,36 @@ def test_an_outage_is_divided_among_the_jobs_that_ran_during_it():
 
 def test_running_jobs_keep_their_earlier_cost_when_the_level_rises():
     cluster = start_machine(level=DIVIDED_PRICES - 1)
-    cluster.apply_steps(*run("gpu", "gpu0"), *run("cpu", cpu_slots=2))
+    cluster.apply_steps(*run("gpu", "gpu0"), *run("cpu", cpu_slots=2), add_claimable_work("external"), claim_work("c"))
     wait(cluster)
     cluster.apply_steps(RaiseFeatureLevel(DIVIDED_PRICES))
-    assert read_cents(cluster, "gpu", "cpu") == [50, 0]
+    assert read_cents(cluster, "gpu", "cpu", "external") == [50, 0, 0]
     wait(cluster)
     assert read_cents(cluster, "gpu", "cpu") == [130, 20]
+
+
+@pytest.mark.parametrize("level", [DIVIDED_PRICES - 1, DIVIDED_PRICES])
+def test_the_sum_of_deleted_jobs_keeps_their_shares(level):
+    cluster = start_machine(level=level)
+    cluster.apply_steps(*run("x"), *run("y"))
+    wait(cluster)
+    cluster.apply_steps(complete_job("x"), complete_job("y"))
+    txn = Txn(cluster.state)
+    for job in cluster.state.jobs.values():
+        record_time_of_deleted_job(txn, job)
+    (row,) = cluster.state.job_times.values()
+    assert round((row.weighted_shares or 0) / WHOLE / MINUTE_MS, 2) == (level == DIVIDED_PRICES)
+
+
+def test_a_lost_job_keeps_its_share_only_while_it_can_return():
+    cluster = start_machine()
+    cluster.apply_steps(*run("x"), *run("y"))
+    weights = dict(cluster.state.index.price_weights)
+    cluster.advance_time(HOUR_MS)
+    assert (cluster.state.jobs["x.1"].actual, cluster.state.index.price_weights) == ("lost", weights)
+    cluster.apply_steps(join_node("a", slots=16, gpus=2, incarnation=2, boot="boot2"), *run("later"))
+    wait(cluster)
+    assert read_cents(cluster, "x", "y", "later") == [0, 0, 100]
 
 
 @pytest.mark.parametrize("seed", range(5))

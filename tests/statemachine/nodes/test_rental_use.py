@@ -74,7 +74,7 @@ def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() ->
 
 def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_since_its_last_job() -> None:
     cluster = rented_cluster()
-    cluster.apply_steps(change_setting("autoscaling", Autoscaling(enabled=True, down_pause_ms=10 * MINUTE_MS)))
+    cluster.apply_steps(change_setting("autoscaling", Autoscaling(provider=("x",), down_pause_ms=10 * MINUTE_MS)))
     cluster.advance_time(5 * MINUTE_MS, beating=[NAME]).apply_steps(
         assign_work("x", NAME), start_job("x"), complete_job("x")
     )
@@ -100,7 +100,7 @@ def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted
 
 
 @pytest.mark.parametrize(
-    ("changes", "is_enabled", "is_reported"),
+    ("changes", "may_terminate", "is_reported"),
     [
         ({}, False, True),
         ({}, True, False),
@@ -111,10 +111,10 @@ def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted
     ],
 )
 def test_a_paid_machine_is_reported_after_an_idle_hour(
-    changes: dict[str, Any], is_enabled: bool, is_reported: bool
+    changes: dict[str, Any], may_terminate: bool, is_reported: bool
 ) -> None:
     cluster = rented_cluster(replace(RENTAL, **changes))
-    cluster.apply_steps(change_setting("autoscaling", Autoscaling(enabled=is_enabled)))
+    cluster.apply_steps(change_setting("autoscaling", Autoscaling(provider=("x",), dry_run=not may_terminate)))
     assert "idle_machines" not in alerts(cluster.advance_time(59 * MINUTE_MS))
     alarm = alerts(cluster.advance_time(2 * MINUTE_MS)).get("idle_machines")
     assert (alarm is not None) is is_reported

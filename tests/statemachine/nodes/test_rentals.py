@@ -45,7 +45,7 @@ def test_the_alerts_about_pilots_quote_the_batch_schedulers_reason() -> None:
     held = Rental("l4", 0, 0, queued_ms=1, blocked="JobHeldAdmin", blocked_ms=1)
     failed = Rental("a100", 0, 0, "failed", gone=True, queued_ms=1, blocked="BadConstraints", blocked_ms=1)
     cluster = given(
-        change_setting("autoscaling", Autoscaling(enabled=True)),
+        change_setting("autoscaling", Autoscaling(enabled=True, provider=("x",))),
         change_setting("machine/rented-1", Machine(rented=Rented("l4"))),
         change_setting("rentals", Rentals({"rented-1": held, "rented-2": failed}, failures={"a100": 2})),
     )

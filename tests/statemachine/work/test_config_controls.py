@@ -132,10 +132,10 @@ def test_the_duration_excludes_pauses_of_the_config_and_of_the_cluster():
 def test_the_cost_includes_running_jobs_and_branches_but_not_earlier_spending():
     cluster = start_cluster(PRICE, add_work("earlier"), assign_work("earlier", "a"))
     cluster.advance_time(2_000)
-    cluster.apply_steps(complete_job("earlier"), set_limit(LimitKind.COST, 3), START_BRANCH)
+    cluster.apply_steps(complete_job("earlier"), set_limit(LimitKind.COST, 5), START_BRANCH)
     cluster.apply_steps(add_work("own"), assign_work("own", "a"), add_work("b", config=BRANCH), assign_work("b", "a"))
     cluster.advance_time(1_000)
-    assert measure_limits(cluster) == {LimitKind.COST: 2 * CENT}
+    assert measure_limits(cluster) == {LimitKind.COST: pytest.approx(4 * CENT, rel=1e-5)}
     cluster.assert_refused(PauseConfigAtLimit(CONFIG, LimitKind.COST), Code.CONFLICT)
     cluster.advance_time(500)
     cluster.apply_steps(PauseConfigAtLimit(CONFIG, LimitKind.COST))
