@@ -1,13 +1,14 @@
 """Compares the search of a job's log with `grep -i`: python -m tests.bench.log_search
 
-Each figure is the best of five runs on a log of 50 MB. The last column is the longest delay of a thread that wakes
-every millisecond during a search, as the threads that send heartbeats do.
+Each time is the least CPU time of five runs on a log of 50 MB. The last column is the longest delay of a thread that
+wakes every millisecond during a search, as the threads that send heartbeats do.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import resource
 import subprocess
 import tempfile
 import time
@@ -34,6 +35,11 @@ def write_log(path: Path, line: str, size_bytes: int) -> None:
             file.write(f"{text}WARNING: slow step\n".encode())
 
 
+def read_cpu_time_s() -> float:
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
 def measure_longest_delay_s(log: JobLog, text: str) -> float:
     delay_s = 0.0
     with ThreadPoolExecutor(1) as pool:
@@ -58,7 +64,7 @@ def main() -> None:
             for matches, text in SEARCHES.items():
                 grep = partial(subprocess.run, ["grep", "-ciF", text, path], capture_output=True, env=environment)
                 search = partial(log.search, "stdout", text, 400)
-                search_s, grep_s = (min(timeit.repeat(run, number=1, repeat=5)) for run in (search, grep))
+                search_s, grep_s = (min(timeit.repeat(run, timer=read_cpu_time_s, number=1)) for run in (search, grep))
                 print(
                     f"| {kind} | {matches} | {1000 * search_s:.0f} ms | {1000 * grep_s:.0f} ms | "
                     f"{search_s / grep_s:.1f} | {1000 * measure_longest_delay_s(log, text):.0f} ms |"

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import subprocess
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -100,3 +102,32 @@ def test_pending_item_explains_why_it_is_waiting(cluster: TestCluster) -> None:
     why = node.get("/work/too-big")["why"]
     assert "GPU" in why["sentence"]
     node.post("/work/cancel", {"work_id": "too-big"})
+
+
+def test_restarted_nodes_without_a_quorum_serve_their_last_state_as_possibly_old(cluster: TestCluster) -> None:
+    voter, follower = cluster.nodes["v1"], cluster.nodes["f1"]
+    assert follower.post("/work/add", {"work_id": "last-write", "work_type": "validation"}).is_success
+    index = follower.get("/raft/state")["applied"]
+    wait_until(lambda: voter.get("/raft/state")["applied"] > index + 1, "entries after the write")
+
+    def read_item(node: NodeProcess) -> httpx.Response | None:
+        with suppress(httpx.TransportError):
+            response = httpx.get(f"{node.url}/work/last-write", timeout=10.0)
+            return None if response.status_code == 503 else response
+        return None
+
+    for node in cluster.nodes.values():
+        node.kill()
+    try:
+        for node in (follower, voter):
+            node.start()
+        for node in (voter, follower):
+            response = wait_until(partial(read_item, node), f"{node.name} to serve reads", 60.0)
+            assert (response.status_code, response.headers["ringrift-stale"]) == (200, "true")
+        listing = run_cli("work", "list", "--json", "--api", voter.url)
+        assert (listing.returncode, "last-write" in listing.stdout, listing.stderr.count(voter.url)) == (0, True, 1)
+    finally:
+        for node in cluster.nodes.values():
+            if not node.alive:
+                node.start()
+        wait_until(lambda: follower.get("/status")["leader_id"], "a leader", 60.0)
