@@ -21,6 +21,8 @@ BLOCK_BYTES = 128 * 1024
 _ASCII = bytes(range(128))
 _LOWER_CASE = bytes(range(256)).lower()
 _IGNORED_BYTES = bytes([*range(32), *range(127, 256)]).replace(b"\n", b"")
+#: U+009B and each character that folds to ASCII have one of these bytes, unlike the blocks of a progress bar.
+_BYTES_OF_SPECIAL_CHARACTERS = b"\xc2\xc3\xc4\xc5\xc7\xe1\xef\xaa"
 #: The escape codes that never display a character: all cursor and color codes, except for moves to the right.
 _INVISIBLE_CODES = re.compile(rb"\x1b\[[0-9;?]*+[ABD-FH-Za-z]")
 _BACKSPACES_BEFORE_REDRAW = re.compile(rb"\x08\x08*+\r")
@@ -62,7 +64,9 @@ class _NeedleFilter:
         output = _remove_invisible_codes(block)
         if b"\x1b" in output or (b"\x08" in output and b"\x08" in _BACKSPACES_BEFORE_REDRAW.sub(b"", output)):
             return block
-        other_text = "" if output.isascii() else output.translate(None, _ASCII).decode("utf-8", "ignore").casefold()
+        other_text = ""
+        if self._other_characters or any(byte in output for byte in _BYTES_OF_SPECIAL_CHARACTERS):
+            other_text = output.translate(None, _ASCII).decode("utf-8", "ignore").casefold()
         # U+009B starts an escape code, and a few letters fold to ASCII, such as the German sharp s.
         if "\x9b" in other_text or other_text.encode("ascii", "ignore"):
             return block

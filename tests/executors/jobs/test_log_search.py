@@ -58,3 +58,10 @@ def test_only_the_matching_lines_are_rendered(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(log_search, "render_final_text", lambda text: rendered.append(text) or text)
     assert JobLog(tmp_path).search("stdout", "needle", 10) == "needle\n"
     assert rendered == ["needle"]
+
+
+def test_every_letter_that_folds_to_ascii_is_found_by_its_ascii_part(tmp_path: Path) -> None:
+    for letter in map(chr, range(0x80, 0x10000)):
+        if ascii_part := letter.casefold().encode("ascii", "ignore").decode():
+            (tmp_path / "stdout.log").write_bytes(letter.encode())
+            assert JobLog(tmp_path).search("stdout", ascii_part, 1) == f"{letter}\n"

@@ -39,6 +39,11 @@ def test_any_details_give_a_complete_sentence_and_stay_text(seed: int) -> None:
         assert sentence == plain_sentence.replace("VALUE", text)
 
 
+def test_the_default_reason_of_a_cancellation_is_not_repeated() -> None:
+    state = league("m0").state
+    assert describe(state, "WorkCancelled", "KEY", reason="cancelled") == describe(state, "WorkCancelled", "KEY")
+
+
 def test_a_promotion_is_announced_once_with_the_names_of_both_models() -> None:
     cluster = league("m0")
     last_seq, earlier_sentences = list_announcements(None, cluster.state)

@@ -67,6 +67,10 @@ class InvariantChecks:
         if inside.applied < voter.furthest:
             raise InvariantError(f"{voter.name} went back from {voter.furthest} to {inside.applied}")
         voter.furthest = inside.applied
+        if node.replay.is_complete:
+            if inside.applied < voter.disk.served and node.status.leader_id is not None:
+                raise InvariantError(f"{voter.name} serves {inside.applied} after it has served {voter.disk.served}")
+            voter.disk.served = inside.applied
         if inside.commit > node.journal.last_index or inside.applied > inside.commit:
             raise InvariantError(f"{voter.name}: applied {inside.applied}, commit {inside.commit}")
         self._watch_role(voter)

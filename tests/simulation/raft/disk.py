@@ -24,6 +24,8 @@ class Disk:
         self.base = 0
         #: Returns whether any replica has applied the entry with this index and term.
         self.committed: Callable[[int, int], bool] = lambda index, term: False
+        #: The index at which a voter with this disk could last serve reads.
+        self.served = 0
         #: The minimum and maximum duration of an fsync, in seconds.
         self.fsync_s = FAST_S
         #: Free space is below the minimum, so the voter rejects new commands.
