@@ -123,7 +123,7 @@ def page() -> Iterator[str]:
     yield paragraph(
         "A read has the header `Ringrift-Stale: true` if the node has no leader, is catching up, or has not heard from "
         "its leader for 15 seconds. Until a restarted node has replayed its Raft log, it responds to reads of the "
-        "cluster state with 503 `not_ready`. `/health`, `/metrics` and the routes under `/raft` still work."
+        "cluster state with 503 `not_ready`. `/health`, `/metrics` and the status of Raft still work."
     )
     yield paragraph(
         f"A program that sends the header `Ringrift-Feature-Level: {SUPPORTED_FEATURE_LEVEL}` does not receive the "
