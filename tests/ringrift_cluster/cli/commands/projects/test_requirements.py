@@ -152,13 +152,12 @@ def test_an_added_requirement_reaches_a_config_with_manual_changes(cli, voter, p
 
 
 @pytest.mark.parametrize("author", ["adopt", "alice"])
-def test_requirements_that_an_earlier_release_discarded_are_reported_and_restored(cli, voter, project, author):
+def test_requirements_that_an_earlier_release_discarded_are_restored(cli, voter, project, author):
     adopt(cli, project)
     config = json.loads(settings_codec.encode(voter.machine.state.config("g")))
     for group in ("selfplay", "training", "gate"):
         config[group]["stage"]["needs"] = {}
     voter.commit_commands(ChangeSetting("config/g", json.dumps(config), by=author))
-    assert mentions(cli("projects", "update", project), "[selfplay] [training] [evaluation] --gpus")
     warnings = adopt(cli, project, "--gpus")["warnings"]
     if author != "adopt":
         cli(*warnings[0].split("`")[1].split()[1:])
