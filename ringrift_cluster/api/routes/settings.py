@@ -50,8 +50,9 @@ async def change_setting(call: RequestContext, name: str, body: Change) -> Setti
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing. The value replaces
-    the stored one, so an omitted field returns to its default. Without the header `Ringrift-Feature-Level`, an omitted
-    field that release 0.7.0 or a later one has added, such as `stdio` or `replace_jobs`, keeps its value instead.
+    the stored one, so an omitted field returns to its default. Without the header `Ringrift-Feature-Level`, the fields
+    that a script may predate keep their values instead: `stdio`, `replace_jobs`, `selfplay.max_simulations`,
+    `gate.mature_games`, `pipeline_items`, `expire_details`, and those that later releases add.
 
     A duration or size can be text with a unit, such as `"8h"`. A number must be in the field's range, unless it is the
     stored number.

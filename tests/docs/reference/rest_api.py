@@ -128,8 +128,8 @@ def page() -> Iterator[str]:
     yield paragraph(
         f"A program that sends the header `Ringrift-Feature-Level: {SUPPORTED_FEATURE_LEVEL}` does not receive the "
         "fields that later releases add to settings and job templates, and its writes keep those fields. A request "
-        "without the header receives all fields, and its writes keep the omitted fields that release 0.7.0 or "
-        "a later one has added."
+        "without the header receives all fields, and its writes keep the omitted fields that "
+        "[`PUT /settings/{name}`](#put-settingsname) lists."
     )
     yield "## Types"
     yield paragraph(
