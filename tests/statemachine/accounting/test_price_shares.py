@@ -110,13 +110,13 @@ def test_running_jobs_keep_their_earlier_cost_when_the_level_rises():
     cluster = start_machine(level=DIVIDED_PRICES - 1)
     cluster.apply_steps(*run("gpu", "gpu0"), *run("cpu", cpu_slots=2), add_claimable_work("external"), claim_work("c"))
     wait(cluster)
-    cluster.apply_steps(RaiseFeatureLevel(DIVIDED_PRICES))
+    cluster.apply_steps(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     assert read_cents(cluster, "gpu", "cpu", "external") == [50, 0, 0]
     wait(cluster)
     assert read_cents(cluster, "gpu", "cpu") == [130, 20]
 
 
-@pytest.mark.parametrize("level", [DIVIDED_PRICES - 1, DIVIDED_PRICES])
+@pytest.mark.parametrize("level", [DIVIDED_PRICES - 1, SUPPORTED_FEATURE_LEVEL])
 def test_the_sum_of_deleted_jobs_keeps_their_shares(level):
     cluster = start_machine(level=level)
     cluster.apply_steps(*run("x"), *run("y"))
@@ -126,7 +126,7 @@ def test_the_sum_of_deleted_jobs_keeps_their_shares(level):
     for job in cluster.state.jobs.values():
         record_time_of_deleted_job(txn, job)
     (row,) = cluster.state.job_times.values()
-    assert round((row.weighted_shares or 0) / WHOLE / MINUTE_MS, 2) == (level == DIVIDED_PRICES)
+    assert round((row.weighted_shares or 0) / WHOLE / MINUTE_MS, 2) == (level >= DIVIDED_PRICES)
 
 
 def test_a_lost_job_keeps_its_share_only_while_it_can_return():
@@ -161,9 +161,9 @@ def test_the_jobs_together_cost_the_time_in_which_the_machine_had_a_job(seed):
 @pytest.mark.parametrize(
     ("level", "is_pilot", "has_joined", "is_charged"),
     [
-        (DIVIDED_PRICES, False, False, True),
-        (DIVIDED_PRICES, False, True, True),
-        (DIVIDED_PRICES, True, True, False),
+        (SUPPORTED_FEATURE_LEVEL, False, False, True),
+        (SUPPORTED_FEATURE_LEVEL, False, True, True),
+        (SUPPORTED_FEATURE_LEVEL, True, True, False),
         (DIVIDED_PRICES - 1, False, False, False),
     ],
 )
