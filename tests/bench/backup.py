@@ -2,6 +2,7 @@
 
 A real voter lists the files. The backup and `tar` take turns, with the files in the page cache, and the table shows
 medians. A backup is on the disk when the command ends, so the time of `tar` is also shown with a `sync` of its archive.
+A backup verifies each file, so `tar` is also shown with `openssl sha256`, which uses the processor's SHA instructions.
 The run needs three times the size of the files in TMPDIR, and four times with --on-follower. It deletes all of them.
 """
 
@@ -11,6 +12,7 @@ import argparse
 import hashlib
 import json
 import os
+import shlex
 import statistics
 import subprocess
 import sys
@@ -28,6 +30,7 @@ from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
 
 COMMANDS_PER_REQUEST = 500
+BASELINES = ("tar", "tar and sync", "tar and checksums")
 #: Runs a command and prints its CPU time and peak memory. A direct child would inherit the benchmark's peak memory.
 _USAGE_SCRIPT = """
 import resource, subprocess, sys, time
@@ -83,10 +86,13 @@ def compare_with_tar(file_count: int, total_bytes: int, rounds: int, *, on_follo
         wait_until(ownership.read_owner, "the first listing of the store", 120.0)
         names, archive, restored = (cluster.folder / name for name in ("names", "archive", "restored"))
         names.write_text("\n".join(store_files(voter, holder, file_count, total_bytes // file_count)))
-        tar = ["tar", "-cf", str(archive), "-C", str(holder.folder / "artifacts"), "-T", str(names)]
+        store = str(holder.folder / "artifacts")
+        tar = ["tar", "-cf", str(archive), "-C", store, "-T", str(names)]
+        checksums = f"cd {shlex.quote(store)} && xargs openssl sha256 < {shlex.quote(str(names))}"
         commands = {
             "tar": tar,
             "tar and sync": ["sh", "-c", '"$@" && sync "$0"', str(archive), *tar],
+            "tar and checksums": ["sh", "-c", f"{shlex.join(tar)} && {checksums}"],
             "cluster backup": CURRENT.build_command("cluster", "backup", str(archive), "--api", voter.url),
         }
         for _ in range(rounds):
@@ -113,10 +119,10 @@ def main() -> None:
         parser.error("each file needs at least 8 bytes, and --rounds must be at least 1")
     rounds = 1 if options.on_follower else options.rounds
     usages = compare_with_tar(options.files, options.megabytes * 10**6, rounds, on_follower=options.on_follower)
-    print("| Command | Time | To tar | To tar and sync | CPU time | CPU time of nodes | Peak memory |")
-    print("|---|--:|--:|--:|--:|--:|--:|")
+    print("| Command | Time | To tar | To tar and sync | To tar and checksums | CPU time | CPU time of nodes | Peak memory |")
+    print("|---|--:|--:|--:|--:|--:|--:|--:|")
     for name, usage in usages.items():
-        ratios = " | ".join(f"{usage.elapsed_s / usages[other].elapsed_s:.2f} x" for other in ("tar", "tar and sync"))
+        ratios = " | ".join(f"{usage.elapsed_s / usages[other].elapsed_s:.2f} x" for other in BASELINES)
         resources = f"{usage.cpu_s:.1f} s | {usage.node_cpu_s:.1f} s | {usage.peak_mib:.0f} MiB"
         print(f"| {name} | {usage.elapsed_s:.1f} s | {ratios} | {resources} |")
 
