@@ -29,7 +29,8 @@ DIGEST_MISMATCH = "digest_mismatch"
 _TIMEOUT_S = 60.0
 _BRING = {"bring": "true"}
 
-decode_batch = msgspec.msgpack.Decoder(dict[str, bytes]).decode
+#: The contents are views of the response, because copying them would cost as much as receiving them.
+decode_batch = msgspec.msgpack.Decoder(dict[str, memoryview]).decode
 
 
 class WantedFile(NamedTuple):
@@ -41,7 +42,7 @@ class WantedFile(NamedTuple):
 
 
 class Piece(NamedTuple):
-    data: bytes
+    data: bytes | memoryview
     #: Whether the piece ends its file, which then has been verified.
     is_last: bool
 
@@ -58,7 +59,7 @@ class _Range:
 
     file: WantedFile
     offset: int = 0
-    data: bytes | None = None
+    data: bytes | memoryview | None = None
     started: StartedRequest | None = None
 
     @property

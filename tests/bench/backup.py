@@ -119,7 +119,8 @@ def main() -> None:
         parser.error("each file needs at least 8 bytes, and --rounds must be at least 1")
     rounds = 1 if options.on_follower else options.rounds
     usages = compare_with_tar(options.files, options.megabytes * 10**6, rounds, on_follower=options.on_follower)
-    print("| Command | Time | To tar | To tar and sync | To tar and checksums | CPU time | CPU time of nodes | Peak memory |")
+    ratio_headings = " | ".join(f"To {name}" for name in BASELINES)
+    print(f"| Command | Time | {ratio_headings} | CPU time | CPU time of nodes | Peak memory |")
     print("|---|--:|--:|--:|--:|--:|--:|--:|")
     for name, usage in usages.items():
         ratios = " | ".join(f"{usage.elapsed_s / usages[other].elapsed_s:.2f} x" for other in BASELINES)

@@ -20,8 +20,11 @@ from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stre
 from ringrift_cluster.cli.core.exit_codes import EXIT_UNAVAILABLE, EXIT_USAGE, fail
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.client.destinations import resolve_symlinks, write_via_draft_file
-from ringrift_cluster.raft.backup_archive import CHUNK_BYTES, list_archived_files
+from ringrift_cluster.raft.backup_archive import list_archived_files
 from statemachine.artifacts.backups import BackupArtifact
+
+#: The buffer collects headers and tiny files. Larger contents bypass it, which saves a copy of each.
+_BUFFER_BYTES = 64 * 1024
 
 
 @dataclass(frozen=True)
@@ -118,7 +121,7 @@ def open_backup_destination(name: str) -> Iterator[BackupDestination]:
         write_via_draft_file(path) as draft,
         ThreadPoolExecutor(1, "sync") as sync_thread,
         _DraftFile(draft, sync_thread) as draft_file,
-        io.BufferedWriter(draft_file, CHUNK_BYTES) as out,
+        io.BufferedWriter(draft_file, _BUFFER_BYTES) as out,
     ):
         yield BackupDestination(out, path)
         out.flush()

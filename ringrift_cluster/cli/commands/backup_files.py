@@ -131,7 +131,7 @@ class FileCopier:
         """Write a file to the archive, and return the error if that file has failed."""
         errors: list[ClientError] = []
 
-        def iter_data_until_error() -> Iterator[bytes]:
+        def iter_data_until_error() -> Iterator[bytes | memoryview]:
             is_last = False
             while not is_last:
                 try:

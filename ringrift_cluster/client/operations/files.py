@@ -116,7 +116,7 @@ class FileOperations(OperationGroup):
         body = encode_request(ArtifactBatch(tuple(digests)))
         headers = {"content-type": "application/json"}
         response = yield from self.session.send_request("POST", "/artifacts/batch", body=body, headers=headers)
-        contents = decode_batch(response.body)
+        contents = {digest: bytes(content) for digest, content in decode_batch(response.body).items()}
         for digest, content in contents.items():
             if hashlib.sha256(content).hexdigest() != digest:
                 raise build_mismatch_error(digest)

@@ -190,7 +190,8 @@ def deliver_separate_files(
 
 
 def _deliver_next_file(session: Session, reader: ArtifactReader, digest: str, path: Path) -> Flow[Delivery]:
-    data, is_whole_file = yield from reader.read_piece()
+    piece, is_whole_file = yield from reader.read_piece()
+    data = bytes(piece)
     if is_whole_file and not directory_archive.starts_directory_archive(data) and not os.path.lexists(path):
         create_small_file(path, data)
         return Delivery(path, len(data))
