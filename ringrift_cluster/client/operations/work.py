@@ -182,11 +182,10 @@ class WorkOperations(OperationGroup):
         including discarded ones. A line marks each gap in the log, and names the offset at which the log continues.
         """
         path, params = f"{build_resource_path('jobs', job_id)}/log", {"stream": stream}
-        if tail is not None:
+        if tail is not None and follow and not offset:
+            offset = yield from self.session.get(path, int, stream=stream, tail=str(tail), locate=True)
+        elif tail is not None:
             params["tail"] = str(tail)
-            if follow and not offset:
-                response = yield from self.session.send_request("GET", path, params={**params, "locate": "true"})
-                offset, params = int(response.body), {"stream": stream}
         params["follow"] = "true" if follow else "false"
         position = LogPosition(offset)
         while True:

@@ -91,7 +91,7 @@ def _build_fixed_responses() -> dict[str, object]:
         "/autoscale/recommendations": build_example(Recommendations),
         "/games/[0-9a-f]{64}": build_example(ShownGame, positions=(build_example(Position, ply=0),) * 3),
         "/games/play": build_example(Played),
-        "/jobs/.*/log": "a line of the log",
+        "/jobs/.*/log": 7,  # Serves as a log, and as the offset of its last lines.
         "/jobs/.*/losses": build_example(JobLosses),
         "/relay/status": build_example(RelayStatus),
     }
