@@ -16,7 +16,9 @@ from ringrift_cluster.extensions.ssh_fleet.workflows import rented_machines
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters
+from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.peers import LeavePeer, RecordHeartbeats
+from statemachine.commands.work import PlaceWork
 from statemachine.nodes.rentals import machine_name_prefix
 from statemachine.schema.jobs import Desired
 from statemachine.settings import Autoscaling, Machine, Rented
@@ -105,13 +107,14 @@ def test_nothing_is_terminated_without_a_confirmation(site: Site, fleet: RentedF
 def test_the_jobs_of_a_machine_are_stopped(site: Site, fleet: RentedFleet) -> None:
     state = site.voter.machine.state
     site.voter.commit_commands(steps.define_template(), steps.add_work("w", template="run"))
-    for step in (steps.assign_work("w", fleet.name), steps.start_job("w")):
-        site.voter.commit_commands(step(state))
+    site.voter.commit_commands(PlaceWork("w", fleet.name, 1))
+    fence = state.jobs["w.1"].fence
+    site.voter.commit_commands(ReportJob("w.1", fence, "running"))
 
     def report_stopped_job() -> None:
         if state.jobs["w.1"].desired is Desired.STOP:
             fleet.before_poll = lambda: None
-            site.voter.commit_commands(steps.fail_job("w", "stopped")(state))
+            site.voter.commit_commands(FailJob("w.1", fence, "stopped", "its node is drained"))
 
     fleet.before_poll = report_stopped_job
     site.run(*UNINSTALL)
