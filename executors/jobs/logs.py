@@ -63,9 +63,11 @@ class JobLog:
     has_ended: bool = False
     #: The secrets of the node that wrote the log, if that is another node.
     other_secrets: Secrets = field(default_factory=dict, repr=False)
+    #: False if the reader uses the output as data.
+    is_masked: bool = True
 
     def _build_masks(self) -> OutputMasks:
-        return OutputMasks({**list_job_secrets(self.folder), **self.other_secrets})
+        return OutputMasks({**list_job_secrets(self.folder), **self.other_secrets}) if self.is_masked else NO_MASKS
 
     def _open(self, stream: Stream) -> MaskedLog:
         return MaskedLog(self.folder, stream, self._build_masks())

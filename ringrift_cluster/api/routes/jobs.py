@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, cast
 from urllib.parse import urlencode
@@ -62,6 +63,7 @@ class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     plain: Annotated[bool, Meta(description="Remove escape codes and the earlier states of redrawn lines.")] = False
     whole: Annotated[bool, Meta(description="Return everything that is stored, without waiting for more.")] = False
     locate: Annotated[bool, Meta(description="Return only the `offset` at which the last `tail` lines start.")] = False
+    exact: Annotated[bool, Meta(description="Mask no secrets. Only for a command, whose output is a result.")] = False
 
 
 @router.get(
@@ -89,6 +91,9 @@ async def get_job_log(call: RequestContext, job_id: str, query: JobLogQuery) -> 
         raise Problem(Code.INVALID, "`offset` applies only with `follow`; add `follow`, or remove `offset`")
     state = call.services.replica.live_state()  # A node serves its logs also while it cannot read the cluster state.
     job = state.jobs.get(job_id) if state else None
+    # Whoever may read a log may also download a command's results, which contain the same bytes.
+    if query.exact and not (state and job and job.work in state.work and state.work[job.work].is_ad_hoc):
+        raise Problem(Code.INVALID, f"{job_id!r} is not a known job of `run` or of a sweep's line; remove `exact`")
     try:
         log = await asyncio.to_thread(call.services.files.logs.find_log, job_id, job)
     except JobLogsNotFound:
@@ -107,6 +112,7 @@ async def _render_log(chunks: AsyncContentStream) -> AsyncIterator[str]:
 
 
 async def _read_local_log(log: JobLog, query: JobLogQuery) -> AsyncIterator[bytes]:
+    log = replace(log, is_masked=not query.exact)
     if query.follow:
         async for chunk in log.follow(query.stream, query.offset):
             yield chunk
@@ -152,6 +158,8 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuer
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
+    if query.exact:
+        params["exact"] = "true"
     if query.search:
         params["search"] = query.search
     elif query.whole:

@@ -186,8 +186,8 @@ def print_job_log(
     """Print the log of a job.
 
     The job's stdout goes to standard output. On a terminal, or if the job failed, its stderr goes to standard error.
-    On a terminal, a progress bar takes one line and colours are kept. A pipe receives the log unchanged.
-    With --follow, the command waits for a queued item to start.
+    On a terminal, a progress bar takes one line and colours are kept. A pipe receives the escape codes unchanged.
+    Secrets are masked in both cases. With --follow, the command waits for a queued item to start.
     """
     name = job_id
     job_id = _resolve_job_id(call.client, name, wait=follow)

@@ -231,7 +231,6 @@ def _format_detached_command(queued: QueuedCommand) -> Iterable[str]:
 def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
     """Queue a command, print its output until it has finished, and return the exit code. Raises ClientError."""
     work_id = request.work_id or ""
-    output = CommandOutput(call)
     # A signal during the first request must not leave a queued command behind, so it is handled afterwards.
     with catch_termination_signals() as is_interrupted:
         try:
@@ -239,6 +238,7 @@ def _run_attached(call: CliContext, client: Client, request: NewCommand) -> int:
         except OutcomeUnknown:
             print_notice(f"the command may be queued; repeat it with `--id {work_id}`, which cannot run it twice")
             raise
+        output = CommandOutput(call, is_result=queued.keeps_results)
         if queued.repeat and client.command_status(work_id).finished:
             print_notice(f"{work_id} has already finished and is not run again")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from codecs import iterdecode
 from collections.abc import Iterator
@@ -20,8 +21,11 @@ EXITED_SILENCE_S, INTERRUPTED_SILENCE_S = 60.0, 1.0
 class CommandOutput:
     """Streams each output of a job in its own thread, so that neither can delay the other."""
 
-    def __init__(self, call: CliContext) -> None:
+    def __init__(self, call: CliContext, *, is_result: bool) -> None:
+        """`is_result` is whether the cluster keeps the output, and can therefore serve it without masks."""
         self._call = call
+        #: A file or another program takes stdout as data, which a mask would corrupt.
+        self._is_stdout_exact = is_result and not call.as_json and not sys.stdout.isatty()
         self._threads: list[Thread] = []
         self._json_lock = Lock()
         #: When each unfinished stream began to wait for data, by its thread. A stream that is printing has no entry.
@@ -80,12 +84,13 @@ class CommandOutput:
     def _read_stream(self, client: Client, job: str, stream: str) -> Iterator[bytes]:
         """Yield every byte of a stream exactly once, however often the connection fails."""
         position, name = LogPosition(), current_thread().name
+        exact = stream == "stdout" and self._is_stdout_exact
         self._waiting_since_s[name] = time.monotonic()
         while self._job == job:
             # A node that shuts down may end a stream early, so only a read of a finished log is known to be complete.
             is_last_read = self._job_finished.is_set()
             try:
-                for chunk in client.job_log(job, follow=True, stream=stream, offset=position.offset):
+                for chunk in client.job_log(job, follow=True, stream=stream, offset=position.offset, exact=exact):
                     position.advance(chunk)
                     self.error = ""
                     del self._waiting_since_s[name]

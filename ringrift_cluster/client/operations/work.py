@@ -174,12 +174,20 @@ class WorkOperations(OperationGroup):
 
     @stream_operation
     def job_log(
-        self, job_id: str, *, tail: int | None = None, follow: bool = False, stream: str = "stdout", offset: int = 0
+        self,
+        job_id: str,
+        *,
+        tail: int | None = None,
+        follow: bool = False,
+        stream: str = "stdout",
+        offset: int = 0,
+        exact: bool = False,
     ) -> StreamFlow[bytes]:
         """Stream the last `tail` lines of a job's log, by default 200. With `follow`, also stream any new output.
 
         With `follow` and without `tail`, the log starts at `offset`, the number of bytes of the job's output to skip,
         including discarded ones. A line marks each gap in the log, and names the offset at which the log continues.
+        Secrets are masked, unless you set `exact` for a job of `run` or of a sweep's line.
         """
         path, params = f"{build_resource_path('jobs', job_id)}/log", {"stream": stream}
         if tail is not None and follow and not offset:
@@ -187,6 +195,8 @@ class WorkOperations(OperationGroup):
         elif tail is not None:
             params["tail"] = str(tail)
         params["follow"] = "true" if follow else "false"
+        if exact:
+            params["exact"] = "true"
         position = LogPosition(offset)
         while True:
             resumed_params = {**params, "offset": str(position.offset)} if position.offset else params

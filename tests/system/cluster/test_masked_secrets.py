@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -69,6 +71,8 @@ def test_the_secrets_of_a_worker_are_masked_in_the_state_and_in_logs(cluster: Te
         texts.append(read_log(voter, job, stream="stderr"))
     assert not [text for text in texts if re.search(f"{FILE_KEY[:8]}|{SHELL_KEY[:8]}", text)]
 
+    assert httpx.get(f"{voter.url}/jobs/fail.1/log", params={"exact": "true"}).status_code == 400
+
     # The voter has never had these secrets.
     def has_results() -> bool:
         return any(
@@ -79,3 +83,18 @@ def test_the_secrets_of_a_worker_are_masked_in_the_state_and_in_logs(cluster: Te
     wait_until(has_results, "the voter to store the results")
     worker.kill()
     assert read_log(voter, "run.1") == MASKED_LOGIN
+    assert read_log(voter, "run.1", exact="true") == f"login {FILE_KEY} {SHELL_KEY} withheld\n"
+
+
+def test_run_passes_the_exact_stdout_to_another_program(cluster: TestCluster) -> None:
+    script = f'printf "\\377%s %.9s" "$LOGIN" "$HF_TOKEN"; {LOGIN} >&2'
+    command = [sys.executable, "-m", "ringrift_cluster", "run", "--api", cluster.leader().url]
+
+    def run(*options: str) -> subprocess.CompletedProcess[bytes]:
+        argv = [*command, *options, "--", "sh", "-c", script]
+        return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, check=True, timeout=120)
+
+    piped = run()
+    assert piped.stdout == b"\xff" + f"{FILE_KEY} {SHELL_KEY[:9]}".encode()
+    assert MASKED_LOGIN.encode() in piped.stderr
+    assert FILE_KEY.encode() not in run("--json").stdout
