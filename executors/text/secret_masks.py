@@ -13,11 +13,17 @@ Secrets = Mapping[str, str]
 
 #: Matches `HF_TOKEN`, `AWS_ACCESS_KEY_ID` and `PGPASSWORD`, but not `MAX_TOKENS` or `PASSWORD_STORE_DIR`.
 _KEY_NAME = re.compile(
-    r"(?:(?:^|_)(?:KEY|PASS|PAT|AUTH|DSN)|APIKEY|TOKEN|SECRET|PASSW(?:OR)?D|PASSPHRASE|CREDENTIALS?)"
+    r"(?:(?:^|_)(?:KEY|PASS|PWD|PAT|AUTH|DSN)|APIKEY|TOKEN|SECRET|PASSW(?:OR)?D|PASSPHRASE|CREDENTIALS?)"
     r"(?:_(?:ID|KEY|BASE|BASE64|B64|JSON|VALUE)|_?\d+)*$",
     re.IGNORECASE,
 )
+#: Matches `HF_TOKEN_WRITE` and `OPENAI_API_KEY_PROD`, but also settings such as `TOKEN_TYPE`.
+_QUALIFIED_KEY_NAME = re.compile(
+    r"(?:^|_)(?:API_?KEY|TOKEN|SECRET|PASSWORD)_(?!.*(?:DIR|FILE|PATH|NAME|URL)$)", re.IGNORECASE
+)
 _URL_PASSWORD = re.compile(r"://[^\s/:@]*:([^\s/@]+)@")
+#: Git servers and package indexes accept a token in place of the user's name.
+_URL_TOKEN = re.compile(r"://([^\s/:@]{20,})(?::[^\s/@]*)?@")
 #: A word or a number, such as `disabled` or `127.0.0.1`, which programs also print for other reasons.
 _COMMON_TEXT = re.compile(r"[A-Za-z]{1,12}|[\d.eE+-]{1,15}")
 _PATH = re.compile(r"(?:~|\.\.?)?/")
@@ -34,9 +40,9 @@ def find_secrets(variables: Mapping[str, str], *, are_all_secret: bool = False) 
     """
     secrets: dict[str, str] = {}
     for name, value in variables.items():
-        texts = _URL_PASSWORD.findall(value)
+        texts = _URL_PASSWORD.findall(value) + _URL_TOKEN.findall(value)
         is_key = _KEY_NAME.search(name) is not None
-        if is_key or are_all_secret:
+        if is_key or are_all_secret or _QUALIFIED_KEY_NAME.search(name):
             # A program can print the lines of a private key separately, or with other line endings.
             lines = (line.strip() for line in value.splitlines())
             texts += [line for line in lines if not _is_path(line) and (is_key or not _COMMON_TEXT.fullmatch(line))]

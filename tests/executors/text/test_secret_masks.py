@@ -18,6 +18,19 @@ def test_a_name_marks_its_value_as_a_key(name: str) -> None:
     assert find_secrets({name: KEY}) == {KEY: name}
 
 
+@pytest.mark.parametrize("name", ["HF_TOKEN_WRITE", "OPENAI_API_KEY_PROD", "AWS_BEARER_TOKEN_BEDROCK", "SECRET_PROD"])
+def test_a_name_that_continues_after_the_word_marks_a_key_but_no_common_value(name: str) -> None:
+    assert find_secrets({name: KEY}) == {KEY: name}
+    assert find_secrets({name: "disabled"}) == {}
+
+
+def test_a_token_in_place_of_the_user_of_a_url_is_a_secret() -> None:
+    token = "0123456789abcdef0123"
+    for user in (token, f"{token}:", f"{token}:x"):
+        assert find_secrets({"PIP_INDEX_URL": f"https://{user}@example.com/simple"}) == {token: "PIP_INDEX_URL"}
+    assert find_secrets({"REMOTE": "ssh://deployment@example.com/a-long-name-of-a-project@main"}) == {}
+
+
 @pytest.mark.parametrize("name", ["MAX_TOKENS", "SSH_AUTH_SOCK", "PASSWORD_STORE_DIR", "MONKEY", "GIT_COMMIT", "PATH"])
 def test_another_name_marks_a_key_only_in_the_file_of_secrets(name: str) -> None:
     assert find_secrets({name: KEY}) == {}
