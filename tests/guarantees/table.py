@@ -62,6 +62,18 @@ INDEPENDENT_ROWS = {
         "An upload names only a digest and an offset.",
         "tests/ringrift_cluster/test_resumed_uploads.py::test_an_upload_advances_although_every_chunk_is_cut",
     ),
+    "A test keeps its game records": IndependentRow(
+        "Only the pipeline's evaluations and those of A/B tests belong to a test.",
+        "tests/statemachine/work/test_retention_of_tests.py::test_retention_counts_from_the_end_of_the_test",
+    ),
+    "An import never replaces": IndependentRow(
+        "An import runs in the command line, and is no work item.",
+        "tests/executors/game_records/test_importer.py::test_lines_in_a_legacy_code_page_keep_their_bytes",
+    ),
+    "A job with a GPU does not start": IndependentRow(
+        "The check is part of the step that builds a code version, which every job of a project passes.",
+        "tests/executors/agent/test_torch_checks.py::test_a_torch_that_cannot_use_the_gpu_fails_the_build",
+    ),
     "A download reports": IndependentRow(
         "The client applies these rules to the local path of any file.",
         "tests/ringrift_cluster/cli/commands/test_download_replacement.py"

@@ -21,6 +21,13 @@ def test_a_read_only_or_lagging_replica_marks_its_node_unschedulable() -> None:
     assert replace(behind, halted="reason for halt").unschedulable_reason == "reason for halt"
 
 
+def test_a_state_may_be_stale_without_recent_contact_with_a_leader() -> None:
+    status = MemoryReplica().status()
+    assert not status.may_be_stale
+    assert replace(status, leader_id=None).may_be_stale
+    assert replace(status, contact_age_ms=STALE_VIEW_MS + 1).may_be_stale
+
+
 def test_a_follower_does_not_vote_and_every_other_role_does() -> None:
     status = MemoryReplica().status()
     assert [replace(status, role=role).votes for role in ("leader", "voter", "candidate", "follower")] == [

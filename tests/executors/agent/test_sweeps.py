@@ -15,7 +15,7 @@ from executors.agent.runner.steps import shared_lines
 from executors.jobs.scratch_files import delete_scratch_files, measure_disk_usage
 from executors.jobs.templates import derive_seed_from_id
 from executors.process.line_runner import MAX_BUFFERED_BYTES
-from executors.storage import directory_archive
+from executors.results import secret_positions
 from statemachine.commands.sweeps import AddLines, PlaceLines, SweepLine
 from statemachine.commands.work import CancelWork
 from statemachine.schema.jobs import LIVE_JOB, Job
@@ -214,7 +214,7 @@ async def test_lines_whose_results_cannot_be_stored_run_again(tmp_path: Path, mo
     def fail_to_pack(*arguments: object, **options: object) -> None:
         raise OSError("the disk is full")
 
-    monkeypatch.setattr(directory_archive, "pack_entries", fail_to_pack)
+    monkeypatch.setattr(secret_positions, "pack_entries", fail_to_pack)
     async with run_agent_node(tmp_path) as node:
         await run_lines(node, ["echo a", "true", "echo b"])
         assert list_statuses(node) == ["pending", "completed", "pending"]

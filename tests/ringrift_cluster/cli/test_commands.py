@@ -63,7 +63,7 @@ def test_every_command_says_what_it_does_and_so_does_every_option() -> None:
 
 
 def test_serve_takes_every_setting_but_the_secrets_themselves() -> None:
-    flags = {p.name for p in ALL[("serve",)].params} - {"config"}
+    flags = {p.name for p in ALL[("serve",)].params} - {"config", "yes"}
     assert set(Settings.model_fields) - flags == {"alert_url", "auth_token", "cluster_secret", "join", "join_token"}
     assert flags <= set(Settings.model_fields)
 

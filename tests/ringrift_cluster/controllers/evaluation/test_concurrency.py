@@ -22,6 +22,7 @@ from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.plans import OneSidedSprt, StartPlan, StartPlan2
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Done
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.tallies import total_games
@@ -50,9 +51,13 @@ LONG_GATE = replace(GATE, elo1=3, cap_games=10**6)
 class Arena:
     """A cluster whose evaluation jobs play games of 20 to 40 seconds between equal players."""
 
-    def __init__(self, *, nodes: int = 10, slots: int = 20, seed: int = 0) -> None:
+    def __init__(
+        self, *, nodes: int = 10, slots: int = 20, seed: int = 0, level: int = SUPPORTED_FEATURE_LEVEL
+    ) -> None:
         self.nodes = [f"n{number}" for number in range(nodes)]
-        self.cluster: StateMachineCluster = given(define_template(), define_game_config(), *train_candidate("new"))
+        self.cluster: StateMachineCluster = given(
+            define_template(), define_game_config(), *train_candidate("new"), level=level
+        )
         self.cluster.apply_steps(*(join_node(name, slots) for name in self.nodes))
         self.cluster.apply_steps(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
         self.rng = Random(seed)

@@ -13,6 +13,7 @@ from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.extensions.searches.heuristics import build_candidate_evaluation
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, CancelWork
+from statemachine.feature_levels import KEPT_TEST_GAMES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import Retention
 from statemachine.settings.templates import Template
 from tests.executors.jobs.test_templates import PATHS, job
@@ -22,8 +23,8 @@ from tests.support.state_machine import CONFIG, TEMPLATE, change_setting
 TESTS = pytest.mark.parametrize("start", [LONG_TEST, replace(GATE, elo1=3, cap_games=10**6)], ids=["A/B test", "gate"])
 
 
-def arena_with_book() -> Arena:
-    arena = Arena(nodes=1, slots=4)
+def arena_with_book(level: int = SUPPORTED_FEATURE_LEVEL) -> Arena:
+    arena = Arena(nodes=1, slots=4, level=level)
     arena.cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
     return arena
 
@@ -34,8 +35,9 @@ def assert_disjoint(items: list[AddWork]) -> None:
 
 
 @TESTS
-def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> None:
-    arena = arena_with_book()
+@pytest.mark.parametrize("level", [KEPT_TEST_GAMES - 1, SUPPORTED_FEATURE_LEVEL])
+def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start, level: int) -> None:
+    arena = arena_with_book(level)
     cluster, specs = arena.cluster, {}
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), start)
     arena.control()
@@ -45,7 +47,7 @@ def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> 
         specs |= {work.seq: work.spec for work in cluster.state.work.values() if work.spec.gauntlet}
         cluster.apply_steps(*(arena.result(running) for running in arena.jobs()))
         arena.step()  # This also asserts that no command of a controller is refused.
-    assert cancelled.work not in cluster.state.work
+    assert (cancelled.work in cluster.state.work) == (level >= KEPT_TEST_GAMES)
     assert len({spec.work for spec in specs.values()}) == len(specs) > 40
     assert_disjoint([*specs.values()])
 
