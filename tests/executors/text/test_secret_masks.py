@@ -18,6 +18,12 @@ def test_a_name_marks_its_value_as_a_key(name: str) -> None:
     assert find_secrets({name: KEY}) == {KEY: name}
 
 
+@pytest.mark.parametrize("name", ["SLACK_WEBHOOK_URL", "AZURE_STORAGE_CONNECTION_STRING", "MYSQL_PWD"])
+def test_an_address_that_grants_access_is_a_secret(name: str) -> None:
+    address = f"https://hooks.example/services/{KEY}"
+    assert find_secrets({name: address}) == {address: name}
+
+
 @pytest.mark.parametrize("name", ["HF_TOKEN_WRITE", "OPENAI_API_KEY_PROD", "AWS_BEARER_TOKEN_BEDROCK", "SECRET_PROD"])
 def test_a_name_that_continues_after_the_word_marks_a_key_but_no_common_value(name: str) -> None:
     assert find_secrets({name: KEY}) == {KEY: name}
