@@ -105,7 +105,8 @@ async def _run_script(python: str, script: str, variables: Mapping[str, str], ti
         python, "-c", script, env=variables, cwd="/", stdin=null, stdout=pipe, stderr=null
     )
     try:
-        output, _ = await asyncio.wait_for(process.communicate(), timeout_s)
+        async with asyncio.timeout(timeout_s):
+            output, _ = await process.communicate()
     except TimeoutError:
         raise OSError(f"no result within {timeout_s} s") from None
     finally:
