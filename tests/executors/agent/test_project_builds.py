@@ -172,7 +172,7 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
         said = await one.lacks(version)
         assert version.digest[:12] in said
         assert "othello" in said
-        assert "projects update" in said
+        assert "no such compiler" in said
         await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING)
         assert (one.cluster.work("a").attempts, count_recorded_failures(one.cluster.state.peers["n1"])) == (0, 0)
         one.select(*BUILD, number=2)

@@ -446,8 +446,9 @@ def test_an_installation_reports_its_steps_and_only_a_failure_shows_pips_output(
     environment = VirtualEnvironment(tmp_path / "env", "", steps.append)
     environment.install(release, "")
     assert len(steps) == 1
+    requirement = "Requires-Dist: unpublished-library\n"
     with pytest.raises(ServiceFailed, match="unpublished-library"):
-        environment.install(publish(tmp_path, "release", "2", "Requires-Dist: unpublished-library\n"), "")
+        environment.install(publish(tmp_path, "release", "2", requirement, {PINS_FILE: ""}), "")
     assert len(steps) == 2
 
 

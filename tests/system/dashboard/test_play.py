@@ -164,9 +164,14 @@ def test_a_visitor_returns_only_to_an_unfinished_game_against_the_champion(
     page.click(".hit")
     wait_for_turn(page, 2)
     promote(replica, 2, "a2" * 32)
-    leave_and_return("g2")
+
+    def is_new_champion_playing() -> bool:
+        leave_and_return("g2")
+        return opponents[-1] == "a2" * 32
+
+    # The ratings can name the champion before the page has read the cluster's status again.
+    wait_until(is_new_champion_playing, "a game against the new champion", 60.0)
     wait_for_turn(page, 0)
-    assert opponents[-1] == "a2" * 32
 
 
 def test_unknown_model_shows_an_error(page: Page, url: str) -> None:
