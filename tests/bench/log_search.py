@@ -46,7 +46,7 @@ def measure_longest_delay_s(log: JobLog, text: str) -> float:
         search = pool.submit(log.search, "stdout", text, 400)
         while not search.done():
             start_s = time.perf_counter()
-            time.sleep(0.001)
+            time.sleep(0.001)  # A late return measures how long the search has held the interpreter lock.
             delay_s = max(delay_s, time.perf_counter() - start_s - 0.001)
     return delay_s
 

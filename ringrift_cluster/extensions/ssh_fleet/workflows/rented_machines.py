@@ -95,7 +95,7 @@ def return_rented_machines(client: Client, runner: MachineRunner, confirmed_name
                 "show why. Fix the cause and run this command again. To terminate them at the provider instead, first "
                 "run `ringrift-node settings change autoscaling dry_run=true`."
             )
-        time.sleep(POLL_INTERVAL_S)
+        time.sleep(POLL_INTERVAL_S)  # The API has no request that waits for a termination.
         fleet = client.fleet()
         views = select_machines_to_return(client, fleet)
     return list_rented_machines(fleet)
